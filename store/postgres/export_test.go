@@ -32,6 +32,12 @@ func (t *Tx) Driver() driver.Driver { return joined{t} }
 // ControlsTransaction reports whether a body is refused this text.
 var ControlsTransaction = controlsTransaction
 
+// HasFunctionContext reports whether an error with this context comes from a trigger.
+var HasFunctionContext = hasFunctionContext
+
+// IsClosed reports whether Close was called.
+func (s *Store) IsClosed() bool { return s.calls.Closed() }
+
 // ForgetGuardNeed makes the next body begin without the guard.
 func (s *Store) ForgetGuardNeed() { s.guardsLeft.Store(0) }
 

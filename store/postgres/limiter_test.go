@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -121,4 +122,29 @@ func TestServerThatRefusesTheConnectionBesideThePool(t *testing.T) {
 	exhaust(t, pool)()
 	isFull.Store(true)
 	crowd(t, 1, inTxOf(s), pool.Ping)
+}
+
+func TestCloseBeginsNoWaitingTransaction(t *testing.T) {
+	parallel(t)
+	pool := callersPool(t, setting(suiteDatabase(t, serverDSN(t)), "pool_max_conns", "1"))
+	s := openTenant(t, pool, postgres.DefaultSchema)
+	db := stdlib.OpenDBFromPool(pool)
+	defer db.Close()
+	errBegun := errors.New("the transaction has begun")
+	var others sync.WaitGroup
+	defer others.Wait()
+	require.NoError(t, s.InTx(t.Context(), func(context.Context, *postgres.Tx) error {
+		others.Go(func() {
+			err := s.InTx(t.Context(), func(context.Context, *postgres.Tx) error { return errBegun })
+			assert.ErrorIs(t, err, store.ErrClosed)
+		})
+		others.Go(func() {
+			err := s.OnSQL(db).InTx(t.Context(), func(context.Context, *postgres.SQLTx) error { return errBegun })
+			assert.ErrorIs(t, err, store.ErrClosed)
+		})
+		backendtest.Await(t, "the waiting transactions", func() bool { return s.WaitingForSlots() == 2 })
+		others.Go(func() { assert.NoError(t, s.Close()) })
+		backendtest.Await(t, "the call of Close", s.IsClosed)
+		return nil
+	}))
 }

@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"errors"
+	"regexp"
 
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
@@ -34,8 +35,18 @@ func markPartitionRace(st *pgsql.Statement, err error) error {
 	if e == nil || e.Code != uniqueViolation || !st.IsWrite() {
 		return err
 	}
-	if e.Where != "" || e.TableName == "" || isOwnTable(e.TableName) { // some drivers name no table
+	if hasFunctionContext(e.Where) || e.TableName == "" || isOwnTable(e.TableName) { // some drivers name no table
 		return err
 	}
 	return &partitionRaceError{err}
 }
+
+const loggedValue = `(?:NULL|'(?:[^']|'')*')`
+
+// onlyParameters matches a context that is nothing but the line which log_parameter_max_length_on_error adds, such as
+// "unnamed portal with parameters: $1 = 'a', $2 = NULL". The server translates the words of that line, but not its
+// list. A value can have line breaks, and a function would add a line of its own.
+var onlyParameters = regexp.MustCompile(`^.*\$1 = ` + loggedValue + `(?:, \$\d+ = ` + loggedValue + `)*[^'\n]*$`)
+
+// hasFunctionContext reports whether the context of a server's error says that a function has raised it.
+func hasFunctionContext(where string) bool { return where != "" && !onlyParameters.MatchString(where) }

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/storetest"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
@@ -62,7 +63,7 @@ func TestStatementsOnPartitions(t *testing.T) {
 	ctx := t.Context()
 	dsn := migratedDatabase(t, serverDSN(t))
 	require.Len(t, partition(t, dsn, "^store$"), 1)
-	s, err := open(ctx, dsn)
+	s, err := open(ctx, setting(dsn, "log_parameter_max_length_on_error", "512")) // so errors have a context
 	require.NoError(t, err)
 	defer s.Close()
 	require.NoError(t, adminExec(dsn, "INSERT INTO countersign.store SELECT n, 'row' FROM generate_series(1, 40) n"))
@@ -99,6 +100,21 @@ func TestStatementsOnPartitions(t *testing.T) {
 			assert.ErrorAs(t, err, new(*driver.ExistsError), name)
 		}
 	})
+}
+
+func TestOnlyAFunctionCountsAsContext(t *testing.T) {
+	const portal = "unnamed portal with parameters: $1 = 'a'"
+	const function = "PL/pgSQL function audit() line 3 at SQL statement"
+	for where, want := range map[string]bool{
+		"":     false,
+		portal: false,
+		"unbenanntes Portal mit Parametern: $1 = NULL, $2 = 'it''s\nlong...'": false,
+		function:                 true,
+		function + "\n" + portal: true,
+		"SQL statement \"INSERT INTO a SELECT $1 = 'a'\"\n" + function + "\n" + portal: true,
+	} {
+		assert.Equal(t, want, postgres.HasFunctionContext(where), where)
+	}
 }
 
 // TestConformanceOnPartitions has a server of its own, because it changes the template of all databases there.
