@@ -86,12 +86,12 @@ func TestTransactionTimeoutIsForAnOperator(t *testing.T) {
 	assert.ErrorContains(t, err, "transaction_timeout")
 }
 
-func TestDisabledTriggersOfNewJobsAreLogged(t *testing.T) {
+func TestDisabledTriggersOfNewJobsRefuseDelaysAndAreLogged(t *testing.T) {
 	parallel(t)
 	dsn := migratedDatabase(t, serverDSN(t))
 	n := newJobsOf(t, dsn, dsn)
 	take := func() (logged string) {
-		n.Exec(t, "INSERT INTO {table} (kind, payload, delay) VALUES ('close', '1', '3 days'), ('close', '2', '3 days')")
+		n.Exec(t, "INSERT INTO {table} (kind, payload, delay) VALUES ('close', '1', NULL), ('close', '2', '0')")
 		var log bytes.Buffer
 		table := port.Of(n.Store).(port.NewJobs)
 		require.NoError(t, errorOf(runner.TakeNewJobs(t.Context(), table, slog.New(slog.NewTextHandler(&log, nil)))))
@@ -99,5 +99,9 @@ func TestDisabledTriggersOfNewJobsAreLogged(t *testing.T) {
 	}
 	assert.Empty(t, take())
 	n.Exec(t, "ALTER TABLE {table} DISABLE TRIGGER ALL")
+	for column, value := range map[string]string{"delay": "'3 days'", "run_at": "now() + '3 days'"} {
+		insert := "INSERT INTO countersign.new_jobs (kind, payload, " + column + ") VALUES ('close', '1', " + value + ")"
+		assert.ErrorContains(t, adminExec(dsn, insert), "triggers_are_enabled_for_run_at_or_delay")
+	}
 	assert.Regexp(t, `^\S+ level=ERROR .*triggers of new_jobs are disabled.* kind=close\n$`, take())
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/cputime"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -31,6 +32,31 @@ func TestNewJobs(t *testing.T) {
 	t.Parallel()
 	const unusual = "PRAGMA trusted_schema = OFF; PRAGMA recursive_triggers = ON; PRAGMA case_sensitive_like = ON; PRAGMA synchronous = OFF"
 	newJobsIn(t, migratedFile(t), unusual).Run(t)
+}
+
+func TestFileWithoutATriggerOfNewJobsIsRefused(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	path := migratedFile(t)
+	db := callersDB(t, path)
+	var names string
+	const list = "SELECT group_concat(name) FROM sqlite_schema WHERE type = 'trigger'"
+	require.NoError(t, db.QueryRowContext(ctx, list).Scan(&names))
+	for name := range strings.SplitSeq(names, ",") {
+		var definition string
+		require.NoError(t, db.QueryRowContext(ctx, "SELECT sql FROM sqlite_schema WHERE name = ?", name).Scan(&definition))
+		_, err := db.ExecContext(ctx, "DROP TRIGGER "+name)
+		require.NoError(t, err)
+		_, ofOpen := sqlite.Open(ctx, path, nil)
+		_, ofNew := sqlite.New(ctx, db, nil)
+		for _, err := range []error{ofOpen, ofNew, sqlite.Migrate(ctx, db, nil)} {
+			require.ErrorAs(t, err, new(*store.UnusableError))
+			assert.ErrorContains(t, err, "("+name+")")
+		}
+		_, err = db.ExecContext(ctx, definition)
+		require.NoError(t, err)
+	}
+	assert.NoError(t, sqlite.Migrate(ctx, db, nil))
 }
 
 func TestNewJobsFromTheTriggerOfTheDocs(t *testing.T) {

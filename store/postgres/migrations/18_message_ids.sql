@@ -40,6 +40,12 @@ COMMENT ON COLUMN {s}.dead_letters.pruning IS 'spared if the letter can be repla
 ALTER TABLE {s}.refused_deliveries ADD COLUMN kind_sum bigint;
 COMMENT ON COLUMN {s}.refused_deliveries.kind_sum IS 'a hash of the message''s kind, as in message_ids';
 
+-- The triggers compute when a job is due. Without them, a delayed job would run at once. NOT VALID spares the rows that
+-- are there already. Postgres checks constraints in the order of their names, and this one must follow those of the
+-- payload, because the trigger leaves a row with an oversized payload unprepared.
+ALTER TABLE {s}.new_jobs ADD CONSTRAINT triggers_are_enabled_for_run_at_or_delay
+  CHECK (inserted_at IS NOT NULL OR (run_at IS NULL AND COALESCE(delay <= interval '0', TRUE))) NOT VALID;
+
 -- The views keep their columns. They know the kinds of messages, and the ids that pruning has left.
 CREATE OR REPLACE VIEW {s}.handled_messages AS
 SELECT

@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/internal/migrate"
@@ -31,8 +32,8 @@ var typeNames = map[driver.Type]string{driver.Integer: "INTEGER", driver.Text: "
 
 var whereClause = regexp.MustCompile(`(?is)\)\s*WHERE\b(.*)`)
 
-// checkTables returns a *store.UnusableError if the file lacks a table, a column or an index that
-// the engine needs. It reads no records.
+// checkTables returns a *store.UnusableError if the file lacks a table, a column, an index or a
+// trigger that the engine needs. It reads no records.
 func (s *Store) checkTables(ctx context.Context, sess session, version int) error {
 	tables := engine.Tables()
 	names := make([]string, len(tables))
@@ -55,7 +56,36 @@ func (s *Store) checkTables(ctx context.Context, sess session, version int) erro
 	if err := readIndexes(ctx, sess, list, catalogue); err != nil {
 		return err
 	}
-	return catalogue.Check(tables, version)
+	if err := catalogue.Check(tables, version); err != nil {
+		return err
+	}
+	return s.checkTriggers(ctx, sess)
+}
+
+// newJobsTriggers are the triggers of the table new_jobs, without the prefix.
+var newJobsTriggers = []string{"new_jobs_check", "new_jobs_check_subject", "new_jobs_fixed", "new_jobs_prepare"}
+
+// checkTriggers returns a *store.UnusableError if new_jobs lacks a trigger. Its rows would go unchecked, and delayed
+// jobs would run at once. No constraint can refuse such a row, because a trigger prepares it only after the insert.
+func (s *Store) checkTriggers(ctx context.Context, sess session) error {
+	const query = "SELECT lower(name) FROM sqlite_schema WHERE type = 'trigger' AND lower(tbl_name) = ?"
+	table := s.options.Prefix + "new_jobs"
+	found := map[string]bool{}
+	err := sess.query(ctx, query, []any{table}, func(row []sqldriver.Value) error {
+		found[fmt.Sprint(row[0])] = true
+		return nil
+	})
+	var missing []string
+	for _, name := range newJobsTriggers {
+		if !found[s.options.Prefix+name] {
+			missing = append(missing, s.options.Prefix+name)
+		}
+	}
+	if err != nil || len(missing) == 0 {
+		return err
+	}
+	return &store.UnusableError{Reason: fmt.Sprintf("the table %s lacks triggers (%s), which check its rows and delay "+
+		"its jobs: copy their definitions from a file that you have just migrated", table, strings.Join(missing, ", "))}
 }
 
 // readColumns adds the columns, and each INTEGER PRIMARY KEY, for which SQLite lists no index.
