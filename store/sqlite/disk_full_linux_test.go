@@ -4,12 +4,14 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
@@ -148,4 +150,46 @@ func TestPruningMakesNoCheckpointOfARemovedLog(t *testing.T) {
 	after, err := os.Stat(path)
 	require.NoError(t, err)
 	assert.Equal(t, before.Size(), after.Size())
+}
+
+func TestFullDiskMakesNoCheckpointOfARemovedLog(t *testing.T) {
+	s, path := openWithQuota(t)
+	require.Error(t, execInTx(t.Context(), s, "INSERT INTO documents VALUES (zeroblob(500000))"))
+	before, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.NoError(t, os.Remove(path+"-wal"))
+
+	require.ErrorContains(t, execInTx(t.Context(), s, "DELETE FROM documents"), "moved, removed or replaced")
+	after, err := os.ReadFile(path)
+	require.NoError(t, err)
+	assert.True(t, string(before) == string(after), "the file has changed")
+}
+
+// SQLite reports a limit of the file size like a quota. The limit holds for a whole process, so the test starts one.
+func TestQuotaIsAWriteErrorAndCausesACheckpoint(t *testing.T) {
+	const variable = "COUNTERSIGN_TEST_FILE_WITH_QUOTA"
+	path := os.Getenv(variable)
+	if path == "" {
+		child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
+		child.Env = append(os.Environ(), variable+"="+migratedFile(t))
+		out, err := child.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		return
+	}
+	s, err := sqlite.Open(t.Context(), path, nil)
+	require.NoError(t, err)
+	defer s.Close()
+	require.NoError(t, execInTx(t.Context(), s, "CREATE TABLE documents AS SELECT randomblob(100000) AS body"))
+	require.NoError(t, s.DB().PingContext(t.Context())) // with another connection, closing the writer's leaves the log
+	var usual syscall.Rlimit
+	require.NoError(t, syscall.Getrlimit(syscall.RLIMIT_FSIZE, &usual))
+	require.NoError(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{Cur: 2 << 20, Max: usual.Max}))
+	defer func() { assert.NoError(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &usual)) }()
+
+	const update = "UPDATE documents SET body = randomblob(100000)" // only the log grows
+	for n := 0; execInTx(t.Context(), s, update) == nil; n++ {
+		require.Less(t, n, 100, "the limit has no effect")
+	}
+	assert.ErrorContains(t, port.Of(s).Processes().WriteError(), "quota")
+	assert.NoError(t, execInTx(t.Context(), s, update))
 }
