@@ -165,12 +165,34 @@ func TestLostConnectionLeavesNoLock(t *testing.T) {
 // is refused.
 func TestNewRefusesUnsafePools(t *testing.T) {
 	path := made(t)
-	for _, pragma := range []string{"read_uncommitted(1)", "synchronous(0)"} {
+	for _, pragma := range []string{"read_uncommitted(1)", "synchronous(0)", "synchronous(1)"} {
 		db, err := sql.Open("sqlite", "file:"+filepath.ToSlash(path)+"?_pragma="+pragma)
 		require.NoError(t, err)
 		_, err = sqlite.New(t.Context(), db, nil)
 		var unusable *store.UnusableError
 		require.ErrorAs(t, err, &unusable, pragma)
+		require.NoError(t, db.Close())
+	}
+}
+
+// The transaction can come from a handle that New has never seen.
+func TestTxRefusesAnUnsyncedConnection(t *testing.T) {
+	path := migratedFile(t)
+	s, err := sqlite.Open(t.Context(), path, nil)
+	require.NoError(t, err)
+	defer s.Close()
+	for level, isSafe := range map[string]bool{"OFF": false, "NORMAL": false, "FULL": true, "EXTRA": true} {
+		db, err := sql.Open("sqlite", "file:"+filepath.ToSlash(path)+"?_pragma=synchronous("+level+")")
+		require.NoError(t, err)
+		own, err := db.BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		if err := s.Tx(own).Record(t.Context(), "mail", level, 1); isSafe {
+			require.NoError(t, err, level)
+		} else {
+			require.ErrorAs(t, err, new(*store.UnusableError), level)
+			require.ErrorContains(t, err, "synchronous = "+level)
+		}
+		require.NoError(t, own.Rollback())
 		require.NoError(t, db.Close())
 	}
 }

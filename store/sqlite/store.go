@@ -73,8 +73,8 @@ var (
 // newer version of the library has changed the tables; [*countersign.MalformedError] for
 // wrong options or parameters, and for in-memory databases: use package store/memory.
 //
-// If a table, a column or an index of the library was dropped or changed, Open and [New] return a
-// [*store.UnusableError] that names it.
+// If a table, a column or an index of the library was dropped or changed, or a trigger was dropped,
+// Open and [New] return a [*store.UnusableError] that names it.
 //
 // Open converts a store of release 72a88a7: see docs/run/upgrading-older.md.
 func Open(ctx context.Context, path string, opts *Options) (*Store, error) {
@@ -93,6 +93,9 @@ func OpenReadOnly(ctx context.Context, path string, opts *Options) (*Store, erro
 //
 // The driver can be modernc's, mattn's, ncruces' or glebarez'. One whose commit hook or result
 // codes can't be reached is refused with a [*countersign.MalformedError].
+//
+// Your connections must have synchronous = FULL, or the error is a [*store.UnusableError]. The
+// default of mattn's and ncruces' drivers is NORMAL: docs/run/sqlite.md has their parameters.
 //
 // The store keeps one connection of the pool until [Store.Close], and sets busy_timeout,
 // synchronous, fullfsync, secure_delete, cache_size, wal_autocheckpoint and its own commit and

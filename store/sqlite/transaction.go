@@ -87,8 +87,8 @@ func (s *Store) Atomically(ctx context.Context, body func(ctx context.Context, t
 // repeat the whole transaction.
 //
 // While the transaction is open, write only through the Tx. The store itself would wait for
-// your transaction, and then fail with a [*store.BusyError]. Whether a commit survives a power
-// failure depends on the synchronous setting of your connection.
+// your transaction, and then fail with a [*store.BusyError]. If your connection has synchronous below
+// FULL, a power failure could lose its commit, so writes get a [*store.UnusableError].
 //
 // If tx is nil or the store is closed, the first request gets the error.
 func (s *Store) Tx(tx *sql.Tx) *Tx {

@@ -77,8 +77,8 @@ func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
 // repeat the whole transaction.
 //
 // While the transaction is open, write only through the Tx. The store itself would wait for
-// your transaction, and then fail with a [*store.BusyError]. Whether a commit survives a power
-// failure depends on the synchronous setting of your connection.
+// your transaction, and then fail with a [*store.BusyError]. If your connection has synchronous below
+// FULL, a power failure could lose its commit, so writes get a [*store.UnusableError].
 //
 // If tx is nil or the store is closed, the first request gets the error.
 func (s *Store) Tx(tx *sql.Tx) *Tx {
@@ -249,6 +249,9 @@ func (t *Tx) lock(ctx context.Context) (context.Context, error) {
 			if code(err) == lib.SQLITE_BUSY {
 				runner.NoteStarved(ctx) // the caller's next statement fails too, and a job's handler may return only that error
 			}
+			return nil, t.breaks(err)
+		}
+		if err := checkSynchronous(context.WithoutCancel(ctx), t.s); err != nil { // New may not have seen this handle
 			return nil, t.breaks(err)
 		}
 		t.locked = true

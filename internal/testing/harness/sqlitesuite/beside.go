@@ -31,7 +31,7 @@ func needLinux(t *testing.T) {
 
 // connect returns a handle that keeps its connection open.
 func connect(t *testing.T, driver, path, journalMode string) *sql.DB {
-	db, err := sql.Open(driver, "file:"+path)
+	db, err := sql.Open(driver, "file:"+path+"?_synchronous=FULL&_pragma=synchronous(FULL)") // one for each driver
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = db.Close() })
 	for _, statement := range []string{"PRAGMA journal_mode = " + journalMode, "CREATE TABLE IF NOT EXISTS orders (id)"} {

@@ -19,9 +19,11 @@ import (
 
 func TestDriver(t *testing.T) {
 	sqlitesuite.Run(t, func(path string) (*sql.DB, error) {
-		return sql.Open("sqlite3", path+"?_foreign_keys=1&_busy_timeout=60000")
+		return sql.Open("sqlite3", path+"?_foreign_keys=1&_busy_timeout=60000&_synchronous=FULL")
 	})
 }
+
+func TestDefaultsAreRefused(t *testing.T) { sqlitesuite.RunUnsynced(t, "sqlite3") }
 
 func TestNoDriverIsRegistered(t *testing.T) {
 	assert.NotContains(t, sql.Drivers(), "sqlite")
@@ -31,7 +33,7 @@ func TestNoDriverIsRegistered(t *testing.T) {
 
 // This driver is built without the table sqlite_dbpage.
 func TestRowsAreCountedWithoutPages(t *testing.T) {
-	db, err := sql.Open("sqlite3", filepath.Join(t.TempDir(), "app.db"))
+	db, err := sql.Open("sqlite3", filepath.Join(t.TempDir(), "app.db?_synchronous=FULL"))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, db.Close()) }()
 	require.NoError(t, sqlitedb.Migrate(t.Context(), db, nil))

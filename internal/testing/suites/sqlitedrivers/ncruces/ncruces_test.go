@@ -17,9 +17,11 @@ import (
 
 func TestDriver(t *testing.T) {
 	sqlitesuite.Run(t, func(path string) (*sql.DB, error) {
-		return sql.Open("sqlite3", "file:"+path+"?_pragma=busy_timeout(60000)&_pragma=foreign_keys(1)")
+		return sql.Open("sqlite3", "file:"+path+"?_pragma=busy_timeout(60000)&_pragma=foreign_keys(1)&_pragma=synchronous(FULL)")
 	})
 }
+
+func TestDefaultsAreRefused(t *testing.T) { sqlitesuite.RunUnsynced(t, "sqlite3") }
 
 func TestOpenWarnsBesideAnotherDriver(t *testing.T) {
 	var logged strings.Builder
@@ -37,7 +39,7 @@ func TestOpenBesideThisDriver(t *testing.T) { sqlitesuite.RunBeside(t, "sqlite3"
 func TestMissingTempFolder(t *testing.T) {
 	folder := t.TempDir()
 	t.Setenv("SQLITE_TMPDIR", filepath.Join(folder, "missing"))
-	db, err := sql.Open("sqlite3", "file:"+filepath.Join(folder, "app.db"))
+	db, err := sql.Open("sqlite3", "file:"+filepath.Join(folder, "app.db?_pragma=synchronous(FULL)"))
 	require.NoError(t, err)
 	defer db.Close()
 	require.NoError(t, sqlite.Migrate(t.Context(), db, nil))
