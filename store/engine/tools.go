@@ -93,8 +93,8 @@ func DriverOf(s Store) driver.Driver {
 // end one with the number of records. It escapes all but ASCII. While an import or an erasure is unfinished, the
 // error is a [*store.UnusableError].
 //
-// Nobody may write to the store meanwhile, so Export reads it twice. If the readings differ, it marks the export as torn,
-// which [Import] refuses, and its error matches countersign.ErrConflict.
+// Nobody may write to the store meanwhile, so Export reads it twice. If the readings differ, it marks the export as
+// torn, which [Import] refuses, and its error matches countersign.ErrConflict.
 func Export(ctx context.Context, s Store, w io.Writer) error {
 	return transfer.Export(ctx, DriverOf(s), w)
 }

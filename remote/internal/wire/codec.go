@@ -158,7 +158,7 @@ func unmarshalBinary(data []byte, m proto.Message) (items int, _ error) {
 }
 
 func unmarshalJSON(data []byte, m proto.Message) (items int, _ error) {
-	data = bytes.TrimPrefix(data, []byte("\ufeff")) // curl sends a file with the byte order mark that an editor has added
+	data = bytes.TrimPrefix(data, []byte("\ufeff")) // curl sends a file with its byte order mark
 	quoted, items, err := scanJSON(data, m.ProtoReflect().Descriptor())
 	if err != nil {
 		return 0, err

@@ -109,9 +109,9 @@ func TestEachFieldOfARequestArrives(t *testing.T) {
 
 	assert.ElementsMatch(t, []string{
 		"CancelOccurrence.Operator", "RetryQuarantined.Operator", // from the credentials
-		"RecordOccurrences.IsBulk",                                                                // a server takes no larger batches
 		"Record.id_is_random", "RecordOccurrencesRequest.cause", "RecordOccurrencesRequest.trace", // from the context
 		"GetOccurrenceRequest.trigger", "GetOccurrenceRequest.idempotency_id", // for other languages
+		"RecordOccurrences.IsBulk",                   // a server takes no larger batches
 		"AppendEventsRequest.violations_in_response", // from the protocol
 		"ClaimOccurrencesRequest.report_backlogs",    // from the context
 		"ClaimOccurrencesRequest.has_begun",          // from the context

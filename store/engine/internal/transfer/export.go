@@ -29,7 +29,7 @@ type exportEnd struct {
 	Records *int `json:"records"`
 }
 
-// An asciiWriter escapes all but printable ASCII. Each write must be whole lines of JSON, as those of a [json.Encoder] are.
+// An asciiWriter escapes all but printable ASCII. Each write must be whole lines, as those of a [json.Encoder] are.
 type asciiWriter struct{ io.Writer }
 
 // Write implements [io.Writer].
