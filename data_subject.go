@@ -14,6 +14,9 @@ import (
 // Subjects are global, so with tenants write "acme/customer-7". Pass "" for work that serves many people. A record carries a hash of
 // its subject, but ids are stored as they are: that of an HTTP request has its Caller, even if that is the subject.
 //
+// The work of an observer inherits the Subject of its event, and an erasure waits for that work. If the observer's
+// handler names a subject itself, an erasure cancels the work instead.
+//
 // Schedules, and jobs with a unique key, take no subject from their context, because others can share them. A duplicate or a signal
 // does not change the subject of a record, and a child flow has that of its parent.
 func WithDataSubject(ctx context.Context, subject string) context.Context {
@@ -22,6 +25,9 @@ func WithDataSubject(ctx context.Context, subject string) context.Context {
 
 // SetDataSubject is [WithDataSubject] for a handler of once.Do, ack.Once or package idempotency, which learns the subject only from its
 // input. It labels the answer, what the handler records from now on, and the dead letter if the handler fails. So call it first.
+//
+// A gate stores the subject with the outcome of its handler. CommitLocally, DeadLetter and the dead letter have it
+// from then on, also at a later delivery. If the process crashes inside of the handler, the subject is not stored.
 //
 // In the handler of a job, of an event or of an outbox message, and in a step of a flow, it labels only what that function records
 // from now on. If ctx belongs to none of these, it logs a warning to [log/slog.Default], and does nothing else.

@@ -163,6 +163,7 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler) {
 		return
 	}
 	t.record = admitted.Record
+	restoreSubject(t.stopped, admitted)
 	decision := Decide(t.record)
 	switch {
 	case admitted.Refused == OtherPublication:

@@ -170,7 +170,8 @@ func (g *Gate) storeRefusal(ctx context.Context, h *heldDelivery, _ Keeper, why 
 	}
 	req := newRefusal(g.c.OperationScope, d.Message(), why, reason)
 	req.Terms.KeepFor = g.c.Retention.Evidence
-	_, err = g.ledger.AdmitDelivery(ctx, req)
+	admitted, err := g.ledger.AdmitDelivery(ctx, req)
+	restoreSubject(withLabel(ctx, h), admitted)
 	return err
 }
 

@@ -383,6 +383,10 @@ type Admitted struct {
 	Record  Record  // after the request. If the delivery was refused: the record that has its key, if there is one
 	Refused Refusal // empty if the delivery was admitted
 
+	// Label has the data subject that an earlier delivery's handler has named, as for [countersign.WithDataSubject].
+	// It is empty if there is none, if only the acknowledgment is left to do, and for another message with this key.
+	Label string
+
 	// Settlement tells whether the transaction has committed. It is nil if the store has committed it, and set if the
 	// request was part of the caller's transaction.
 	Settlement *countersign.Settlement

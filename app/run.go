@@ -3,10 +3,13 @@ package app
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
@@ -159,6 +162,28 @@ func (s *Service) startWork(intake, handlers, outbox *stage) {
 		})
 	}
 	for i, run := range s.functions {
-		intake.start(fmt.Sprintf("function %d%s", i+1, partOfAdd), run)
+		intake.start(fmt.Sprintf("function %d%s", i+1, partOfAdd), func(ctx context.Context) error {
+			err := run(ctx)
+			if !isDropped(ctx, err) {
+				return err
+			}
+			s.warnings().WarnContext(ctx, warnOfDroppedObserver, "function", i+1, "error", err)
+			return nil
+		})
 	}
+}
+
+const warnOfDroppedObserver = "app: an observer has ended, because it was dropped or its tenant was erased; the service goes on without it"
+
+// isDropped reports whether err says that an observer or its namespace was dropped, and is joined with no other failure.
+func isDropped(ctx context.Context, err error) bool {
+	for wrapped := err; wrapped != nil; wrapped = errors.Unwrap(wrapped) {
+		if joined, isJoined := wrapped.(interface{ Unwrap() []error }); isJoined {
+			failures := slices.DeleteFunc(slices.Clone(joined.Unwrap()), func(err error) bool { return isOnly(err, ctx.Err()) })
+			return len(failures) > 0 && !slices.ContainsFunc(failures, func(err error) bool { return !isDropped(ctx, err) })
+		}
+	}
+	_, isNamespaceGone := errors.AsType[*eventlog.IncarnationError](err)
+	_, isObserverGone := errors.AsType[*eventlog.UnknownObserverError](err)
+	return isNamespaceGone || isObserverGone
 }

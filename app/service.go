@@ -63,6 +63,9 @@ func New(db store.Backend, o Options) *Service {
 //
 // The function's context ends when the service stops. The function must then return, with nil or with the context's error. Any
 // other error, also a panic, stops the service, and [Service.Run] returns it. If the function returns nil early, the service goes on.
+//
+// An observer or a projection ends if an operator drops it or erases its tenant. The service logs that, and goes on.
+// So give each observer an Add of its own: one function that stops all observers at the first error would end them all.
 func (s *Service) Add(run func(ctx context.Context) error) {
 	s.setUp("Add", run == nil, func() { s.functions = append(s.functions, run) })
 }

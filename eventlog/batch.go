@@ -66,7 +66,7 @@ func (b *batch) run(ctx context.Context, events []Recorded) {
 		events = b.events
 	}
 	ctx = tenant.NewContext(ctx, b.hold.key().tenant())
-	label := tenant.LabelToPassOn("", b.hold.key().Sequence.Namespace.EventStore, b.hold.key().tenant())
+	ofTenant := tenant.LabelToPassOn("", b.hold.key().Sequence.Namespace.EventStore, b.hold.key().tenant())
 	partitionOf := b.hold.key().partitionSubjects()
 	for i := 0; i < len(events); i += b.tried {
 		b.tried = b.pageLength(events[i:])
@@ -75,8 +75,10 @@ func (b *batch) run(ctx context.Context, events []Recorded) {
 		}
 		page := events[i : i+b.tried]
 		var cause countersign.Subject
-		if b.hold.pages == nil { // even a page of one has no cause, so that a job's cause does not depend on the load
+		label := ofTenant
+		if b.hold.pages == nil { // even a page of one passes on no cause or subject, so that neither depends on the load
 			cause = partitionOf(page[0].Source)
+			label.Subject = datasubject.HashInherited(datasubject.Hash(page[0].Subject))
 		}
 		runner.Call(ctx, b.hold.o.DeliveryTimeout, &b.err, func(ctx context.Context) error {
 			ctx = datasubject.WithSlot(ctx, label, new(datasubject.Slot))

@@ -65,7 +65,8 @@ type Store interface {
 	//
 	// It also deletes the rows of the table new_jobs that ask for jobs in that queue, and the dead letters that were made of such rows.
 	//
-	// On MongoDB, a large namespace takes several transactions, unless the call is in one of yours. No reader finds a part of a
+	// On MongoDB and SQLite, a large namespace takes several transactions, unless the call is in one of yours.
+	// No reader finds a part of a
 	// sequence or of the queue. Until the last transaction, appends and requests for receipts get a retryable error. After an
 	// [*UnknownOutcomeError], call DropNamespace again. Retention finishes the work, too.
 	DropNamespace(ctx context.Context, ns countersign.Namespace) (Dropped, error)

@@ -28,8 +28,18 @@ type RecordsWithoutSubject = model.RecordsWithoutSubject
 // The erasure is not complete while a handler or a relay still works on one of the records, or while an owner waits for the
 // publication of one. A job can erase its own subject: pass its handler's context, and it is spared. New work is not refused.
 //
+// What an observer enqueues or sends inherits the Subject of its event. The erasure cancels none of that work, because
+// it can be the clean-up after the event. It lists it in Remains until it has ended, and then erases it. Work for which
+// the observer's handler has named the subject itself is cancelled like any other. If an observer has enqueued the
+// calling job, the erasure does not wait for younger jobs of that kind, which would wait for the caller in turn.
+//
+// To erase only what a dry run has shown, pass its Seen in d. If records have come or gone since, nothing is erased,
+// and the error is a [*ChangedError]. A job's retry or progress is no change. Records that come during the erasure are
+// listed in Remains. To continue, pass the Seen of the last result. Without Seen, the erasure takes all records.
+//
 // Of d it needs the Operator and the Reason. A call that erases something adds one entry to the audit log, with the subject's hash and
-// the counts. With DryRun it needs neither, and changes nothing. After an error or a crash, call it again. progress is called with the
+// the counts. With DryRun it needs neither, and changes nothing. After an error or a crash, call it again, with a new Seen or none.
+// progress is called with the
 // number of records that it has dealt with, and can be nil. If it returns false, EraseDataSubject stops.
 //
 // For an empty subject, and for a transaction as db, the error matches [github.com/countersign/countersign.ErrMalformed]. A store that

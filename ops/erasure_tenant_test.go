@@ -525,3 +525,24 @@ func TestKeyStaysWhileAnErasedJobHoldsItsPlace(t *testing.T) {
 		d.advance(time.Hour)
 	}
 }
+
+func TestErasureOfATenantDoesNotWaitForAFailingObserver(t *testing.T) {
+	d := newTenantDesk(t)
+	key := eventlog.ObserverKey{Sequence: eventlog.Log(acme), Name: "webhooks"}
+	_, err := d.db.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "sold", Schema: []byte("true")}}})
+	require.NoError(t, err)
+	sold := eventlog.Event{Type: "sold", Source: "s", Content: []byte(`"` + personalData + `"`)}
+	_, err = d.db.AppendEvents(t.Context(), eventlog.AppendEvents{Sequence: key.Sequence, Events: []eventlog.Event{sold, sold}})
+	require.NoError(t, err)
+	state, err := d.db.ClaimObserver(t.Context(), eventlog.ClaimObserver{Key: key, Holder: "h"})
+	require.NoError(t, err)
+	failed := eventlog.PartitionProgress{Source: "s", Failed: true, Error: "connection refused", Attempt: 1, Outage: true}
+	_, err = d.db.SaveObserver(t.Context(), eventlog.SaveObserver{Key: key, Fence: state.Fence, Next: 1, Partitions: []eventlog.PartitionProgress{failed}})
+	require.NoError(t, err)
+
+	outcome := d.eraseTenant(acme)
+	assert.True(t, outcome.IsComplete)
+	require.Len(t, outcome.Warnings, 1)
+	assert.Contains(t, outcome.Warnings[0], "failing observers: webhooks")
+	assert.Zero(t, d.copiesOf(personalData))
+}

@@ -9,7 +9,8 @@ import (
 
 // Erasures lists the erasures that have begun and not ended. Every backend implements it, but not its transactions.
 //
-// On MongoDB, EraseOwner and DropNamespace need several transactions for many records. If such a call is interrupted, the same call
+// On MongoDB and SQLite, EraseOwner and DropNamespace need several transactions for many records.
+// If such a call is interrupted, the same call
 // deletes the rest, and so do [Run] and [PruneAll] with any policy.
 type Erasures interface {
 	// ListErasures returns the unfinished erasures, also those that a process is working on.

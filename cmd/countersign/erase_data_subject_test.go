@@ -2,11 +2,17 @@ package main
 
 import (
 	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -65,5 +71,67 @@ func TestEraseRefusesTheMarksOfASavedList(t *testing.T) {
 			assert.Zero(s, code, output)
 			assert.Regexp(s, `  1 job\n|would erase 1 of 1 record`, output)
 		}
+	})
+}
+
+func (s *shell) previewSubject(subject string) (preview ops.DataSubjectErasure) {
+	require.NoError(s, json.Unmarshal(s.stdout("erase -dry-run -json -data-subject "+subject), &preview))
+	return preview
+}
+
+func TestEraseDataSubjectWithATokenTakesOnlyWhatWasSeen(t *testing.T) {
+	onEachBackend(t, func(s *shell) {
+		ctx := countersign.WithDataSubject(s.Context(), "ada")
+		s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "1"})
+		seen := s.previewSubject("ada").Seen
+		assert.Contains(s, s.run(0, "erase -dry-run -data-subject ada"), "-seen "+seen)
+		s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "2"})
+
+		refusal := s.run(1, "erase -reason asked -data-subject ada -seen "+seen)
+		preview := s.previewSubject("ada")
+		assert.Equal(s, 2, preview.Erased.UnfinishedJobs)
+		assert.Contains(s, refusal, "not those that you have seen")
+		assert.Contains(s, refusal, "-seen "+preview.Seen)
+
+		s.run(0, "erase -reason asked -data-subject ada -seen "+preview.Seen)
+		assert.Empty(s, s.markedTables())
+	})
+}
+
+func TestConsoleErasesADataSubjectAsItsPreviewSays(t *testing.T) {
+	onEachBackend(t, func(s *shell) {
+		pages, err := console.New(s.db, console.Options{Timeout: time.Minute, Authenticate: func(*http.Request) (console.Operator, error) {
+			return console.Operator{Name: "eve", MayErase: true}, nil
+		}})
+		require.NoError(s, err)
+		// send submits the form of an earlier page, or asks for the preview if there is none.
+		send := func(earlier string, status int) string {
+			const link = "/?page=erase-subject&name=ada"
+			request := httptest.NewRequestWithContext(s.Context(), http.MethodGet, link, nil)
+			if earlier != "" {
+				seen := regexp.MustCompile(`name="seen" value="(\w+)"`).FindStringSubmatch(earlier)
+				require.NotNil(s, seen, earlier)
+				request = httptest.NewRequestWithContext(s.Context(), http.MethodPost, link, strings.NewReader("reason=asked&for_good=yes&seen="+seen[1]))
+				request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+				request.Header.Set("Sec-Fetch-Site", "same-origin")
+			}
+			answer := httptest.NewRecorder()
+			pages.ServeHTTP(answer, request)
+			require.Equal(s, status, answer.Code, answer.Body.String())
+			return answer.Body.String()
+		}
+		ctx := countersign.WithDataSubject(s.Context(), "ada")
+		first := s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "1"})
+		preview := send("", http.StatusOK)
+		require.NoError(s, relay.Send(ctx, s.db, relay.Message{Kind: "mail", Payload: markedJSON}))
+
+		preview = send(preview, http.StatusConflict)
+		assert.Contains(s, preview, "Nothing was erased")
+		assert.Equal(s, ops.DataSubjectRecords{Jobs: 1, UnfinishedJobs: 1, OutboxMessages: 1, UnsentMessages: 1}, s.previewSubject("ada").Erased)
+
+		s.fail(s.claim(first.Scope, "hook"))
+		assert.Contains(s, send(preview, http.StatusOK), ">Complete<", "a failed attempt changes no token")
+		assert.Empty(s, s.markedTables())
+		assert.Contains(s, s.run(0, "acts"), "1 job, 1 outbox message")
 	})
 }

@@ -29,6 +29,15 @@ func Hash(subject string) string {
 	return digest.Of("countersign/data-subject/v1", subject)[:HashDigits]
 }
 
+// HashInherited returns the hash for work that has inherited a data subject from an event, given the subject's [Hash].
+// An erasure waits for such work, and does not cancel it. The result is "" for "". It is stored format.
+func HashInherited(hash string) string {
+	if hash == "" {
+		return ""
+	}
+	return digest.Of("countersign/event-subject/v1", hash)[:HashDigits]
+}
+
 // HashTenant returns the hash of a tenant. An outbox message does not know its event store, and passes "". It is stored format.
 func HashTenant(eventStore, namespace string) string {
 	return digest.Of("countersign/tenant/v1", eventStore, namespace)[:HashDigits]

@@ -35,7 +35,7 @@ var eraseCommand = command{
 		singleFlag(f, &o.dataSubject, "data-subject", "erase the records that carry the data subject with this `name`. The exit code is 1 if something remains")
 		f.BoolVar(&o.listsWithoutSubject, "without-subject", false, "list the handlers and kinds that have records without a data subject; this reads all records")
 		singleFlag(f, &o.eraseID, "id", "erase all records that have this `id`, and what they have caused. The exit code is 1 if something remains")
-		singleFlag(f, &o.seen, "seen", "the confirmation `token` that -dry-run has printed: erase only if the records are still those. Required if the preview has a warning")
+		singleFlag(f, &o.seen, "seen", "the confirmation `token` that -dry-run has printed: erase only if the records are still those. With -id, it is required if the preview has a warning")
 		singleFlag(f, &o.tenant, "tenant", "with -id: only the records of this `namespace`")
 		singleFlag(f, &o.listed, "listed", "with -id: decide about the subjects, which the erasure has listed. The `decision` is erase, or keep if they are somebody else's")
 		f.BoolVar(&o.wholeID, "whole", false, "with -id: leave the names alone that have the id only as a part")
@@ -80,8 +80,10 @@ func erase(ctx context.Context, c *call) (isIncomplete bool, err error) {
 	query := ops.ErasureQuery{ID: c.eraseID, Tenant: c.tenant, Scan: c.scan, WholeID: c.wholeID, Limit: c.limit}
 	isOfSubject := c.dataSubject != "" || c.listsWithoutSubject
 	switch {
-	case isOfSubject && (query != ops.ErasureQuery{Scan: true} || len(c.args) > 0 || c.listed != "" || c.seen != ""):
+	case isOfSubject && (query != ops.ErasureQuery{Scan: true} || len(c.args) > 0 || c.listed != ""):
 		return false, c.misused("-data-subject and -without-subject take no subjects, no -id, and none of its flags")
+	case c.listsWithoutSubject && c.dataSubject == "" && c.seen != "":
+		return false, c.misused("-without-subject takes no -seen")
 	case isOfSubject:
 		return c.eraseDataSubject(ctx)
 	case c.listed != "":

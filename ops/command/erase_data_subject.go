@@ -2,6 +2,7 @@ package command
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -23,12 +24,17 @@ func (c *call) eraseDataSubject(ctx context.Context) (isIncomplete bool, err err
 			return false, c.misused("-reason must say why")
 		}
 		progress := c.progress()
-		outcome, err := ops.EraseDataSubject(ctx, c.db, c.decision(ops.Erase), c.dataSubject, func(done int) bool {
+		d := c.decision(ops.Erase)
+		d.Seen = c.seen
+		outcome, err := ops.EraseDataSubject(ctx, c.db, d, c.dataSubject, func(done int) bool {
 			progress.print("%s stopped or erased", wording.Plural(done, "record"))
 			return true
 		})
+		if _, isStale := errors.AsType[*ops.ChangedError](err); isStale {
+			return true, c.refuseStaleSubject(ctx)
+		}
 		if err != nil && !c.dryRun && outcome.Erased != (ops.DataSubjectRecords{}) {
-			return false, fmt.Errorf("the erasure has stopped; run it again, and it finds the rest: %w", err)
+			return false, fmt.Errorf("the erasure has stopped; run it again without -seen or with that of a new preview, and it finds the rest: %w", err)
 		}
 		if err != nil {
 			return false, err
@@ -50,7 +56,22 @@ func (c *call) eraseDataSubject(ctx context.Context) (isIncomplete bool, err err
 	if result.DataSubjectErasure == nil {
 		return false, nil
 	}
-	return isIncomplete, c.printSubjectErasure(*result.DataSubjectErasure)
+	return isIncomplete, c.printSubjectErasure(*result.DataSubjectErasure, c.dryRun)
+}
+
+// refuseStaleSubject prints a new preview, because -seen is not the token of the subject's records.
+func (c *call) refuseStaleSubject(ctx context.Context) error {
+	preview, err := ops.EraseDataSubject(ctx, c.db, ops.Decision{DryRun: true}, c.dataSubject, nil)
+	if err != nil {
+		return err
+	}
+	if c.json {
+		err = c.printJSON(subjectErasure{DryRun: true, DataSubjectErasure: &preview})
+	} else {
+		err = c.printSubjectErasure(preview, true)
+	}
+	c.complain(&refusedErasureError{"the records are not those that you have seen: read them again"})
+	return err
 }
 
 func (c *call) printWithoutSubject(groups []ops.RecordsWithoutSubject) {
@@ -64,22 +85,25 @@ func (c *call) printWithoutSubject(groups []ops.RecordsWithoutSubject) {
 	c.printSentences("Records without a data subject, which no erasure of one touches", lines)
 }
 
-func (c *call) printSubjectErasure(o ops.DataSubjectErasure) error {
+func (c *call) printSubjectErasure(o ops.DataSubjectErasure, isPreview bool) error {
 	heading := "Erased"
 	verdict := "complete: no record with this data subject has data any more"
 	isEmpty := o.Erased == ops.DataSubjectRecords{} && len(o.Remains) == 0 && o.Caller == ""
-	if c.dryRun {
+	if isPreview {
 		heading = "Would be erased"
 	}
 	switch {
-	case isEmpty && (c.dryRun || o.IsComplete):
+	case isEmpty && (isPreview || o.IsComplete):
 		verdict = "nothing was found: no record has this data subject, so nothing was changed"
-	case c.dryRun:
-		verdict = "nothing was changed"
+	case isPreview:
+		verdict = "nothing was changed\nto erase only if the records are still the same, run this command without -dry-run, and with: -seen " + o.Seen
 	case len(o.Remains) > 0:
 		verdict = "NOT complete: do what the list says, and run this command again"
 	case !o.IsComplete:
 		verdict = "NOT complete: the data subject keeps getting new work. Stop what records it, and run this command again"
+	}
+	if c.seen != "" && !isPreview && !o.IsComplete {
+		verdict += ", with: -seen " + o.Seen
 	}
 	c.printSentences(heading+" for the data subject with the hash "+o.Hash, []string{
 		wording.Plural(o.Erased.Answers, "answer"),

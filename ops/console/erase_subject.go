@@ -10,8 +10,10 @@ import (
 	"github.com/countersign/countersign/ops"
 )
 
-// The erasure of a data subject takes what carries the subject at that time, so its form has no records. Each request works for a few
-// seconds, and the operator continues until it is complete.
+// The form for the erasure of a data subject has the token of the records that its preview has counted. Each request
+// works for a few seconds, and the operator continues with the token of the rest until the erasure is complete.
+
+const objectionOfOtherRecords = "Nothing was erased, because the records of this data subject have changed since the preview. This is how they are now."
 
 var eraseSubjectRoute = route{get: previewSubjectErasure, post: doSubjectErasure, refuse: needsMayErase}
 
@@ -76,8 +78,16 @@ func doSubjectErasure(r *request) (response, error) {
 	if p.Form.Objection != "" {
 		return p.show(r, ops.Decision{DryRun: true}, http.StatusBadRequest)
 	}
-	p.IsResult = true
-	return p.show(r, ops.Decision{Operator: r.operator.Name, Reason: p.Form.Reason}, http.StatusOK)
+	if seen := r.PostForm.Get("seen"); seen != "" { // without one, the erasure would take all records
+		p.IsResult = true
+		res, err := p.show(r, ops.Decision{Operator: r.operator.Name, Reason: p.Form.Reason, Seen: seen}, http.StatusOK)
+		if _, isStale := errors.AsType[*ops.ChangedError](err); !isStale {
+			return res, err
+		}
+	}
+	p.IsResult = false
+	p.Form.Objection = objectionOfOtherRecords
+	return p.show(r, ops.Decision{DryRun: true}, http.StatusConflict)
 }
 
 // show carries out a decision, which can be a dry run, and returns the page with its outcome.

@@ -30,3 +30,12 @@ func TestDataSubjectIsPreviewedAndErased(t *testing.T) {
 	assert.Contains(t, eve.get(link).text(), "There is nothing to erase")
 	assert.Contains(t, eve.get("?page=audit").text(), "request 17 (erased 0 answers, 1 job")
 }
+
+func TestErasureOfADataSubjectWithoutATokenShowsThePreview(t *testing.T) {
+	db := memory.New()
+	recordProfile(t, db, occurrence.RecordOptions{ID: "customer-7", DataSubject: "customer-7"})
+	answer := clientOf(t, db, eraser).get("?page=erase-subject&name=customer-7").submit("reason", "request 17", "for_good", "yes", "seen", "")
+	assert.Equal(t, http.StatusConflict, answer.status)
+	assert.Contains(t, answer.text(), "These records will be erased")
+	assert.Equal(t, 1, countUnerased(t, db))
+}

@@ -90,7 +90,8 @@ type TenantErasure struct {
 	IsComplete bool `json:"complete"`
 	IsStopped  bool `json:"stopped,omitzero"` // progress has returned false, so there is more to do
 
-	// Remains are the first 100 records that the erasure waits for. Each has an Obstacle. It can be empty although the erasure is not
+	// Remains are the first 100 records that the erasure waits for, or that have come after its preview.
+	// Each has an Obstacle. It can be empty although the erasure is not
 	// complete, if the tenant keeps getting new work.
 	Remains []ErasureRecord `json:"remains"`
 
@@ -122,8 +123,13 @@ type TenantRecords struct {
 type DataSubjectErasure struct {
 	Hash string `json:"hash"` // of the subject, as the store and the audit log have it
 
-	// Erased counts the records whose data this call has deleted. After a dry run, it counts those that carry the subject.
+	// Erased counts the records whose data this call has deleted. After a dry run, it counts those that carry the subject,
+	// except for the unfinished work of observers, which is in Remains.
 	Erased DataSubjectRecords `json:"erased"`
+
+	// Seen is the confirmation token of the subject's records, for [Decision].Seen. After an erasure, it stands for the
+	// confirmed records that are left, so pass it to continue. It is empty if the erasure is complete.
+	Seen string `json:"seen,omitzero"`
 
 	// IsComplete says that no record with the subject has data left, apart from the Caller. It is false after a dry run.
 	IsComplete bool `json:"complete"`

@@ -103,7 +103,8 @@ type Options struct {
 	// of [Beside] take this option from the first one.
 	OneWriter bool
 
-	// MaxDeletes is for a database that limits the size or the duration of a transaction. An owner or a namespace with more rows
+	// MaxDeletes is for a database that limits the size or the duration of a transaction, or has only one writer.
+	// An owner or a namespace with more rows
 	// is erased in several transactions, of about this many rows each. With 0, an erasure is one transaction.
 	MaxDeletes int
 

@@ -11,6 +11,7 @@ import (
 // Labels has the operations for the erasure of a data subject. None of them writes to the audit log.
 type Labels interface {
 	// ListLabelled returns the records that carry the label's subject, or its tenant if it has no subject.
+	// It leaves out a gate's unfinished evidence without a reason. That keeps its label, also through EraseLabelled.
 	ListLabelled(ctx context.Context, l datasubject.Label) ([]Labelled, error)
 
 	// EraseLabelled erases a record like the request for a single one, and then deletes its label. It reports whether the record had
@@ -31,7 +32,7 @@ const (
 	LabelledFailure  LabelledKind = "failure"  // handler, id
 	LabelledLetter   LabelledKind = "letter"   // key, nothing, letter
 	LabelledRefusal  LabelledKind = "refusal"  // key, nothing, delivery
-	LabelledEvidence LabelledKind = "evidence" // key; it has a label only once it has a reason
+	LabelledEvidence LabelledKind = "evidence" // key; it has a label if it has a reason, or a gate has not finished it
 	LabelledMessage  LabelledKind = "outbox"   // owner, nothing, effect
 )
 

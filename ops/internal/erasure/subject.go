@@ -28,6 +28,8 @@ import (
 //
 // A record gets its label in its own transaction, and a job or a message keeps its label until nobody holds it any more. So all that
 // it has caused is stored before its label goes, and the erasure is complete when a round finds no label. No progress is stored.
+//
+// Step 1 leaves out the work of observers: see subject_observed.go. A token limits both steps: see subject_seen.go.
 
 // A subjectRun is one call of [EraseDataSubject].
 type subjectRun struct {
@@ -38,8 +40,11 @@ type subjectRun struct {
 
 	round     *subjectRound     // the latest one
 	caller    inspect.LinkedJob // zero unless a job of the subject has asked for the erasure
+	confirmed recordSet         // what the decision's token stands for; nil without one, and before the first round
 	refused   map[inspect.LabelledKey]note
 	leftAlone notes
+
+	isRoundStale bool // records were changed after the latest round had listed them
 }
 
 // EraseDataSubject erases the records that carry a subject: see ops.EraseDataSubject.
@@ -56,8 +61,14 @@ func EraseDataSubject(ctx context.Context, s record.Store, d model.Decision, sub
 		r.outcome.IsStopped = true
 		err = nil
 	}
+	if err == nil && r.isRoundStale {
+		err = r.beginRound(ctx)
+	}
 	if err := errors.Join(err, r.recordAct(ctx)); err != nil {
 		return r.outcome, err
+	}
+	if !r.outcome.IsComplete {
+		r.outcome.Seen = r.round.names.token(hash)
 	}
 	r.outcome.Warnings = r.warnings()
 	r.outcome.Remains, err = describeNotes(ctx, r.round.View, r.round.blocked)
@@ -74,8 +85,6 @@ func checkSubjectDecision(d model.Decision, hash string) error {
 		return &countersign.MalformedError{Field: "data subject", Reason: "is empty"}
 	case d.Action != model.Erase:
 		return &countersign.MalformedError{Field: "action", Reason: "must be erase, or empty"}
-	case d.Seen != "":
-		return &countersign.MalformedError{Field: "seen", Reason: "is not needed: the erasure takes only the records that carry the subject"}
 	case d.DryRun:
 		return nil
 	}
@@ -84,12 +93,11 @@ func checkSubjectDecision(d model.Decision, hash string) error {
 
 func (r *subjectRun) run(ctx context.Context) error {
 	for range mostRounds {
-		round, err := r.list(ctx)
+		err := r.beginRound(ctx)
 		if err != nil {
 			return err
 		}
-		r.round = round
-		switch {
+		switch round := r.round; {
 		case r.decision.DryRun:
 			r.outcome.Erased = round.count()
 			return r.noteDoubts(ctx)
@@ -101,11 +109,22 @@ func (r *subjectRun) run(ctx context.Context) error {
 			r.outcome.IsComplete = len(round.blocked) == 0
 			return nil
 		}
+		r.isRoundStale = true
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (r *subjectRun) beginRound(ctx context.Context) error {
+	round, err := r.list(ctx)
+	if err != nil {
+		return err
+	}
+	r.round = round
+	r.isRoundStale = false
+	return r.confirm(round)
 }
 
 // stop is step 1.
@@ -190,7 +209,7 @@ func (r *subjectRun) erase(ctx context.Context) error {
 		}
 		r.outcome.Erased.OutboxMessages += len(effects)
 	}
-	for _, l := range slices.Backward(round.free) { // a child comes before its flow, so that both are counted
+	for _, l := range slices.Backward(round.free) { // see [compareForErasure]
 		hadData, err := round.Port.EraseLabelled(ctx, l, r.decision.Operator, r.decision.Reason)
 		switch {
 		case errors.Is(err, deadletter.ErrReplaying):
@@ -243,10 +262,15 @@ func (r *subjectRun) recordAct(ctx context.Context) error {
 	}
 	counts := " (" + describeCounts(r.outcome.Erased) + ")"
 	reason := repeat.Beginning(r.decision.Reason, audit.MaxReasonBytes-len(counts)) + counts
-	act := audit.Act{Operator: r.decision.Operator, Reason: reason, Action: string(model.Erase), Subject: countersign.NewSubject("data-subject", r.outcome.Hash)}
+	act := audit.Act{Operator: r.decision.Operator, Reason: reason, Action: string(model.Erase), Subject: r.auditSubject()}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
 	return r.round.DB.RecordAct(ctx, act)
+}
+
+// auditSubject names the data subject in the audit log and in errors.
+func (r *subjectRun) auditSubject() countersign.Subject {
+	return countersign.NewSubject("data-subject", r.outcome.Hash)
 }
 
 const auditTimeout = 10 * time.Second

@@ -27,7 +27,8 @@ type subjectRound struct {
 	free       []inspect.Labelled // nobody works on these; the jobs are in the order of their numbers
 	blocked    notes
 
-	all []inspect.Labelled // except those that are gone, or that the calling job needs
+	all   []inspect.Labelled // except those that are gone, or that the calling job or the work of an observer needs
+	names recordSet          // of the records that the run may take, now or after waiting for them
 }
 
 // viewOfLabels refuses a store in which an erasure could miss records of a subject.
@@ -48,42 +49,94 @@ func (r *subjectRun) list(ctx context.Context) (*subjectRound, error) {
 	if _, canErase := v.DB.(occurrence.Eraser); !canErase { // a wrapper that hides erasures does not want them
 		return nil, record.Unsupported(v.DB, "EraseOccurrence")
 	}
-	round := &subjectRound{View: v, unfinished: map[countersign.Scope][]inspect.JobRef{}}
-	_, err = inspect.VisitNewJobs(ctx, v.Port, math.MaxInt, func(row inspect.NewJob) {
-		if row.Label.Subject == r.outcome.Hash && !row.IsRefused { // a dead letter has a label
+	round := &subjectRound{View: v, unfinished: map[countersign.Scope][]inspect.JobRef{}, names: recordSet{}}
+	if err := r.listNewJobs(ctx, round); err != nil {
+		return nil, err
+	}
+	return round, r.listLabelled(ctx, round)
+}
+
+func (r *subjectRun) listNewJobs(ctx context.Context, round *subjectRound) error {
+	inherited := datasubject.HashInherited(r.outcome.Hash)
+	_, err := inspect.VisitNewJobs(ctx, round.Port, math.MaxInt, func(row inspect.NewJob) {
+		switch {
+		case row.Label.Subject != r.outcome.Hash && row.Label.Subject != inherited:
+		case row.IsRefused: // a dead letter has a label
+		case !r.admit(round, nameOfRowInToken(row), row.Subject(), ""):
+		case row.Label.Subject == inherited:
+			round.blocked.add(note{subject: row.Subject(), obstacle: obstacleObservedJob})
+		default:
 			round.newJobs = append(round.newJobs, row.Key)
 		}
 	})
+	return err
+}
+
+func (r *subjectRun) listLabelled(ctx context.Context, round *subjectRound) error {
+	labelled, err := round.Port.ListLabelled(ctx, datasubject.Label{Subject: r.outcome.Hash})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	labelled, err := v.Port.ListLabelled(ctx, datasubject.Label{Subject: r.outcome.Hash})
+	inherited, err := round.Port.ListLabelled(ctx, datasubject.Label{Subject: datasubject.HashInherited(r.outcome.Hash)})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	slices.SortStableFunc(labelled, func(a, b inspect.Labelled) int { return cmp.Compare(rankOf(a), rankOf(b)) })
-	spared := r.spareCaller(ctx, labelled, v.Now)
+	labelled = append(labelled, inherited...)
+	slices.SortStableFunc(labelled, compareForErasure)
+	roots := rootsOf(labelled)
+	spared := r.spareCaller(ctx, labelled, roots, round.Now)
+	r.spareLaterErasers(inherited, roots, spared)
+	observed := newObservedWork(inherited, roots, spared, round.Now)
 	for _, l := range labelled {
 		refusal, isRefused := r.refused[l.LabelledKey]
 		switch {
 		case spared[l.Record]:
-		case isEarlierEraser(l, r.caller, v.Now):
+		case l.Record != "" && !r.admit(round, nameInToken(l), l.Record, roots[l.Record]):
+		case isEarlierEraser(l, r.caller, round.Now):
 			round.blocked.add(note{subject: l.Record, obstacle: obstacleEarlierEraser})
+		case observed.isOpen[l.LabelledKey] && l.Kind == inspect.LabelledJob:
+			round.blocked.add(note{subject: l.Record, obstacle: obstacleObservedJob})
+		case observed.isOpen[l.LabelledKey]:
+			round.blocked.add(note{subject: l.Record, obstacle: obstacleObservedMessage})
+		case observed.isNeeded(l):
 		case isRefused:
 			round.blocked.add(refusal)
 		default:
 			round.add(l)
 		}
 	}
-	return round, nil
+	return nil
 }
 
-// rankOf orders the records, which are erased from the last to the first. A letter would take its errors along uncounted.
-func rankOf(l inspect.Labelled) uint64 {
-	if l.Kind == inspect.LabelledLetter {
+// compareForErasure orders the records, which are erased from the last to the first. Each is erased before the records
+// that would take it along uncounted: errors before letters, letters before answers and jobs, a child before its flow.
+func compareForErasure(a, b inspect.Labelled) int {
+	rankOf := func(kind inspect.LabelledKind) int {
+		switch {
+		case isError(kind):
+			return 2
+		case kind == inspect.LabelledLetter:
+			return 1
+		}
 		return 0
 	}
-	return l.Job.Number + 1
+	return cmp.Or(cmp.Compare(rankOf(a.Kind), rankOf(b.Kind)), cmp.Compare(a.Job.Number, b.Job.Number))
+}
+
+func isError(kind inspect.LabelledKind) bool {
+	return kind == inspect.LabelledFailure || kind == inspect.LabelledRefusal || kind == inspect.LabelledEvidence
+}
+
+// rootsOf returns for each job the first job of its family. A family is a flow with its descendants, or a job with its
+// compensation. The jobs must be in the order of their numbers.
+func rootsOf(labelled []inspect.Labelled) map[countersign.Subject]countersign.Subject {
+	roots := map[countersign.Subject]countersign.Subject{}
+	for _, l := range labelled {
+		if l.Kind == inspect.LabelledJob && l.Record != "" {
+			roots[l.Record] = cmp.Or(roots[wholeOf(l.Job.Scope, l.Job.Trigger, l.Job.IdempotencyID)], l.Record)
+		}
+	}
+	return roots
 }
 
 // isEarlierEraser reports whether a job runs beside the calling one, has its kind, and is older. After a double click, two such jobs
@@ -115,26 +168,20 @@ func (round *subjectRound) add(l inspect.Labelled) {
 }
 
 // spareCaller returns the running job that has asked for the erasure, and the jobs that are only erased together with it.
-func (r *subjectRun) spareCaller(ctx context.Context, labelled []inspect.Labelled, now time.Time) map[countersign.Subject]bool {
+func (r *subjectRun) spareCaller(ctx context.Context, labelled []inspect.Labelled, roots map[countersign.Subject]countersign.Subject, now time.Time) map[countersign.Subject]bool {
+	spared := map[countersign.Subject]bool{}
 	callers := callersOf(ctx)
 	at := slices.IndexFunc(labelled, func(l inspect.Labelled) bool {
 		return slices.Contains(callers, l.Record) && l.Job.LeaseUntil.After(now)
 	})
 	if at < 0 {
-		return nil
+		return spared
 	}
 	caller := labelled[at].Record
 	r.caller = labelled[at].Job
 	r.outcome.Caller = caller
 	r.leftAlone.add(note{subject: caller, why: whyCallerOfSubject})
 
-	roots := map[countersign.Subject]countersign.Subject{} // a flow comes before its children, and a job before its compensation
-	for _, l := range labelled {
-		if l.Kind == inspect.LabelledJob && l.Record != "" {
-			roots[l.Record] = cmp.Or(roots[wholeOf(l.Job.Scope, l.Job.Trigger, l.Job.IdempotencyID)], l.Record)
-		}
-	}
-	spared := map[countersign.Subject]bool{}
 	for _, l := range labelled {
 		if roots[l.Record] == roots[caller] {
 			spared[l.Record] = true

@@ -12,6 +12,16 @@ const (
 
 	obstacleEarlierEraser = "It is running, and has the kind of the job that has asked for this erasure, so it may be erasing the subject too. Wait until it has ended."
 
+	obstacleObservedJob = "An observer has enqueued it for an event of this subject. It may be the clean-up, so the erasure does not cancel it. " +
+		"Wait until it has ended, or cancel it."
+	obstacleObservedMessage = "An observer has sent it for an event of this subject. It may be the clean-up, so the erasure does not discard it. " +
+		"Wait until a relay has published it. If it is parked, retry or skip it."
+
+	obstacleAfterPreview = "It has come after the preview, so the erasure has not touched it. Look at a new preview."
+
+	whyLaterEraser = "An observer has enqueued it, and it has the kind of the job that has asked for this erasure, so it may be erasing the subject too. " +
+		"Erase the subject again once it has ended."
+
 	whyCallerOfSubject = "It is the job that has asked for this erasure. Erase the subject again once it has ended, or let retention delete it."
 )
 

@@ -61,6 +61,8 @@ type tenantSearch struct {
 	limitKeys  map[inspect.LimitKey]bool
 	doubts     int // calls in doubt
 
+	failingObservers []string // their names; each has a runner
+
 	blocked, leftAlone notes
 	isRefused          bool // the run has added to blocked
 }
@@ -545,6 +547,7 @@ func (s *tenantSearch) readReceived(ctx context.Context, subject countersign.Sub
 }
 
 // checkObservers looks for observers whose handlers may be running. An idle one holds its lease too, and is no obstacle.
+// Neither is a failing one, which may never catch up: the tenant that leaves has often shut down what it calls.
 func (s *tenantSearch) checkObservers(ctx context.Context) error {
 	observers, err := s.DB.ListObservers(ctx)
 	if err != nil {
@@ -558,7 +561,11 @@ func (s *tenantSearch) checkObservers(ctx context.Context) error {
 		if err != nil && !record.IsGone(err) {
 			return err
 		}
-		if state.LeaseUntil.After(s.Now) {
+		switch {
+		case !state.LeaseUntil.After(s.Now):
+		case o.Retrying > 0:
+			s.failingObservers = append(s.failingObservers, o.Key.Name)
+		default:
 			subject := countersign.NewSubject("observer", s.tenant.EventStore, s.tenant.Name, o.Key.Sequence.Name, o.Key.Name)
 			s.blocked.add(note{subject: subject, obstacle: obstacleObserver})
 		}

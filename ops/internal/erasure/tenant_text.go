@@ -83,6 +83,10 @@ func (s *tenantSearch) warnings() (all []string) {
 		all = append(all, fmt.Sprintf("The tenant has %s in doubt. The erasure leaves only the idempotency key, so resolve first what needs more than that.",
 			wording.Plural(s.doubts, "call")))
 	}
+	if len(s.failingObservers) > 0 {
+		all = append(all, fmt.Sprintf("The erasure does not wait for failing observers: %s. If a retry is under way, it can still store data, so erase once more a few minutes later.",
+			strings.Join(s.failingObservers, ", ")))
+	}
 	if found.Schedules > 0 {
 		all = append(all, "Make sure that your program does not set the tenant's schedules again.")
 	}

@@ -200,7 +200,6 @@ const balancesTable = "CREATE TABLE balances (source TEXT PRIMARY KEY, amount IN
 func addBalancesObserver(service *app.Service, db eventlog.TxLog[*sqlite.Tx]) (*eventlog.Observer, error) {
 	ns := europe
 	balances, err := eventlog.NewTxObserver(db, func(ctx context.Context, tx *sqlite.Tx, d eventlog.Delivery) error {
-		countersign.SetDataSubject(ctx, d.Subject) // lets an erasure find the jobs that you enqueue here
 		_, err := tx.SQL.ExecContext(ctx, "INSERT INTO balances VALUES (?, 1) ON CONFLICT (source) DO UPDATE SET amount = balances.amount + 1", d.Source)
 		return err
 	}, eventlog.ObserverOptions{Name: "balances", Sequence: eventlog.Log(ns)})

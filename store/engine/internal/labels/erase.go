@@ -38,7 +38,13 @@ func Erase(ctx context.Context, h *txn.Handle, r inspect.Labelled, operator, rea
 				return err
 			}
 		}
-		return deleteLabels(ctx, tx, []schema.LabelRow{row})
+		gone := []schema.LabelRow{row}
+		if r.Kind == inspect.LabelledEvidence { // a later delivery can need its label
+			if gone, err = orphansAmong(ctx, tx, gone); err != nil || len(gone) == 0 {
+				return err
+			}
+		}
+		return deleteLabels(ctx, tx, gone)
 	}, unknownErasure)
 	return hadData && err == nil, err
 }

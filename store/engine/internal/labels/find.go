@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/inspector"
+	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -49,7 +50,10 @@ func List(ctx context.Context, db driver.Reader, l datasubject.Label) (all []ins
 			if !row.Kind.IsKnown() {
 				return &store.UnusableError{Reason: fmt.Sprintf("a later release has given a data subject to a record of the kind %q: erase with that release", row.Kind)}
 			}
-			record := records[row.LabelledKey]
+			record, exists := records[row.LabelledKey]
+			if exists && record.Record == "" {
+				continue
+			}
 			record.LabelledKey = row.LabelledKey
 			all = append(all, record)
 		}
@@ -58,7 +62,8 @@ func List(ctx context.Context, db driver.Reader, l datasubject.Label) (all []ins
 	return all, err
 }
 
-// records has those that exist, by the keys of their labels.
+// records has those that need their labels, by the keys of these. The entry is zero for evidence that has no data, and
+// only keeps its label for later deliveries: see [ledger.PassesOnLabel].
 type records map[inspect.LabelledKey]inspect.Labelled
 
 // readRecords reads what some labels lead to.
@@ -194,7 +199,12 @@ func (found records) readReceived(ctx context.Context, db driver.Reader, rows []
 		if err != nil {
 			return err
 		}
-		add(schema.EvidenceLabelKey(record), countersign.DeliverySubject, row.Key)
+		switch {
+		case ledger.HasReason(record):
+			add(schema.EvidenceLabelKey(record), countersign.DeliverySubject, row.Key)
+		case ledger.PassesOnLabel(record):
+			found[schema.EvidenceLabelKey(record)] = inspect.Labelled{}
+		}
 	}
 	return nil
 }

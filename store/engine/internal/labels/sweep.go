@@ -45,5 +45,8 @@ func Sweep(ctx context.Context, db driver.Reader, change Change, after inspect.L
 
 func orphansAmong(ctx context.Context, db driver.Reader, rows []schema.LabelRow) ([]schema.LabelRow, error) {
 	found, err := readRecords(ctx, db, rows)
-	return slices.DeleteFunc(rows, func(row schema.LabelRow) bool { return !row.Kind.IsKnown() || found[row.LabelledKey].Record != "" }), err
+	return slices.DeleteFunc(rows, func(row schema.LabelRow) bool {
+		_, isNeeded := found[row.LabelledKey]
+		return isNeeded || !row.Kind.IsKnown()
+	}), err
 }

@@ -91,7 +91,7 @@ func withoutReasons(rows []schema.EvidenceRow) (cleared []schema.EvidenceRow, er
 		if err != nil {
 			return nil, err
 		}
-		if record.Reason == "" || record.Reason == erasedReason {
+		if !HasReason(record) {
 			continue
 		}
 		record.Reason = erasedReason

@@ -35,7 +35,7 @@ func (l *Ledger) AdmitDelivery(ctx context.Context, req ack.AdmitDelivery) (ack.
 	if err := execute(ctx, l, r); err != nil {
 		return ack.Admitted{}, err
 	}
-	return ack.Admitted{Record: r.record, Refused: r.refused, Settlement: l.settlement}, nil
+	return ack.Admitted{Record: r.record, Refused: r.refused, Label: r.inherited.Text(), Settlement: l.settlement}, nil
 }
 
 // RecordEvidence implements [ack.Ledger].
@@ -66,14 +66,15 @@ type ledgerRequest struct {
 	key     string
 	admit   *ack.AdmitDelivery
 	advance ack.RecordEvidence // if admit is nil
-	label   datasubject.Label  // for the reasons that it stores, which can quote the message
+	label   datasubject.Label  // see labels.go
 
 	hasOwnAlarm bool // see [port.Marks]
 
 	txn.Outcome
-	record  ack.Record
-	refused ack.Refusal
-	notice  string // wakes workers, if the request has moved the job of a call
+	record    ack.Record
+	refused   ack.Refusal
+	inherited datasubject.Label // from the record
+	notice    string            // wakes workers, if the request has moved the job of a call
 }
 
 // Partition implements [txn.Request].
@@ -188,13 +189,16 @@ func executeBatch(ctx context.Context, tx driver.Tx, c *Cache, calls *callBatch,
 		records[row.Key] = &record
 		before[row.Key] = &record
 	}
+	stored, err := readLabelsToPassOn(ctx, tx, requests, before)
+	if err != nil {
+		return err
+	}
 	var refused []*ledgerRequest
-	labelOf := map[string]datasubject.Label{}
+	labelOf := evidenceLabels{}
 	for _, r := range requests {
-		if r.label.Subject != "" {
-			labelOf[r.key] = r.label
-		}
 		records[r.key] = r.decide(calls, records[r.key], watermarks[watermarkOf(r.key)], now)
+		r.inherit(stored[r.key])
+		labelOf.note(r)
 		if r.isListed() {
 			refused = append(refused, r)
 		}
@@ -211,9 +215,7 @@ func executeBatch(ctx context.Context, tx driver.Tx, c *Cache, calls *callBatch,
 			return err
 		}
 		c.add(row, *record)
-		if record.Reason != "" && (before[key] == nil || record.Reason != before[key].Reason) {
-			labels.Add(schema.EvidenceLabelKey(*record), labelOf[key])
-		}
+		labels.Add(schema.EvidenceLabelKey(*record), labelOf.toStore(before[key], *record))
 		if before[key] == nil {
 			created.Add(row)
 		} else {
