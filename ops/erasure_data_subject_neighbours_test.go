@@ -90,8 +90,8 @@ func TestReplayKeepsAndNamesTheDataSubjectOfItsLetter(t *testing.T) {
 		want          ops.DataSubjectRecords
 	}{
 		{fails, failsForAda, ops.DataSubjectRecords{DeadLetters: 1}},
-		{failsForAda, answers, ops.DataSubjectRecords{Answers: 1, Errors: 1}},   // the error is that of the first delivery
-		{failsForAda, fails, ops.DataSubjectRecords{DeadLetters: 1, Errors: 1}}, // the letter must not take its refusal along uncounted
+		{failsForAda, answers, ops.DataSubjectRecords{Answers: 1, DeadLetters: 1, Errors: 1}}, // both are of the first delivery
+		{failsForAda, fails, ops.DataSubjectRecords{DeadLetters: 1, Errors: 1}},               // the letter must not take its refusal along uncounted
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newSubjectShop(t)
