@@ -67,6 +67,12 @@ func ListActs(ctx context.Context, db store.Backend, f ActFilter) (ActPage, erro
 		return ActPage{}, err
 	}
 	s := actSearch{db: db, filter: f, limit: cmp.Or(f.Limit, audit.DefaultPageLimit), next: f.After}
+	if shown := storeOf(db); shown.HasTenant() {
+		var err error
+		if s.tenant, err = record.NewView(ctx, shown); err != nil {
+			return ActPage{}, err
+		}
+	}
 	if err := s.findSubjects(ctx); err != nil {
 		return ActPage{}, err
 	}
@@ -95,6 +101,7 @@ func (f ActFilter) check() error {
 // An actSearch is one call of [ListActs]. It reads only through the store's public method, so a wrapper can hide acts.
 type actSearch struct {
 	db       store.Backend
+	tenant   *record.View // nil unless the console of one tenant asks
 	filter   ActFilter
 	subjects map[countersign.Subject]bool // that the filter's Record stands for
 	limit    int
@@ -141,7 +148,7 @@ func isSentWithID(subject countersign.Subject, id string) bool {
 func (s *actSearch) fillPage(ctx context.Context) error {
 	f := s.filter
 	wholeRead := actsOfOneRead
-	if f.Operator == "" && f.Action == "" && f.Record == "" {
+	if f.Operator == "" && f.Action == "" && f.Record == "" && s.tenant == nil {
 		wholeRead = s.limit
 	}
 	req := audit.ListActs{Since: f.Since, Until: f.Until, Newest: f.Newest, After: s.next, Limit: wholeRead}
@@ -150,7 +157,10 @@ func (s *actSearch) fillPage(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		fitting, used := s.choose(page.Acts)
+		fitting, used, err := s.choose(ctx, page.Acts)
+		if err != nil {
+			return err
+		}
 		if used < min(len(page.Acts), req.Limit) {
 			req.Limit = used
 			continue
@@ -168,17 +178,23 @@ func (s *actSearch) fillPage(ctx context.Context) error {
 }
 
 // choose returns as many fitting acts as the page has room for, and how many acts it has needed for that.
-func (s *actSearch) choose(acts []audit.Act) (fitting []audit.Act, used int) {
+func (s *actSearch) choose(ctx context.Context, acts []audit.Act) (fitting []audit.Act, used int, err error) {
+	var indexes []int
 	for n, a := range acts {
-		if !s.fits(a) {
-			continue
+		if s.fits(a) {
+			indexes = append(indexes, n)
 		}
-		if len(s.found)+len(fitting) == s.limit {
-			return fitting, n
-		}
-		fitting = append(fitting, a)
 	}
-	return fitting, len(acts)
+	if s.tenant != nil {
+		indexes, err = record.KeepShown(ctx, s.tenant, indexes, func(n int) countersign.Subject { return acts[n].Subject })
+	}
+	for _, n := range indexes {
+		if len(s.found)+len(fitting) == s.limit {
+			return fitting, n, nil
+		}
+		fitting = append(fitting, acts[n])
+	}
+	return fitting, len(acts), err
 }
 
 func (s *actSearch) fits(a audit.Act) bool {

@@ -64,11 +64,6 @@ func ReadDeadLetters(ctx context.Context, db store.Backend, delivery countersign
 	if kind != countersign.DeliverySubject {
 		return nil, &countersign.MalformedError{Field: "subject", Reason: "is not a delivery"}
 	}
-	if deadletter.IsOfNewJob(names[0]) { // only these have a tenant, which a wrapper can hide
-		if isShown, err := isShownRow(ctx, db, names[0]); err != nil || !isShown {
-			return []DeadLetter{}, err
-		}
-	}
 	letters, err := (&record.View{Store: storeOf(db)}).RequireLetters(ctx)
 	if err != nil {
 		return nil, err
@@ -102,18 +97,6 @@ func ReadDeadLetters(ctx context.Context, db store.Backend, delivery countersign
 		}
 		page.After = next
 	}
-}
-
-func isShownRow(ctx context.Context, db store.Backend, key string) (bool, error) {
-	v, err := record.NewView(ctx, storeOf(db))
-	if err != nil {
-		return false, err
-	}
-	_, err = v.ReadDelivery(ctx, key)
-	if record.IsGone(err) {
-		return false, nil
-	}
-	return err == nil, err
 }
 
 func newDeadLetter(h deadletter.Head, c deadletter.Content, handledAt time.Time) DeadLetter {

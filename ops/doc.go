@@ -14,6 +14,9 @@
 //	page, err := ops.List(ctx, db, ops.Filter{})
 //	item, err := ops.Do(ctx, db, ops.Decision{Action: ops.Retry, Subject: page.Items[0].Subject, Operator: user, Reason: reason})
 //
+// The lists of records without a queue, the searches, the status, named limits and the erasures refuse a wrapper whose
+// ListQueues leaves out a queue, with a [*countersign.MalformedError]. To hide tenants, use console.Options.Tenant.
+//
 // The guide is docs/run/operating.md. The store records each decision with its operator and reason: see package
 // [github.com/countersign/countersign/audit]. Package [github.com/countersign/countersign/ops/model] documents the fields
 // of the types that are aliases here.

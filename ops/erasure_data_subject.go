@@ -43,7 +43,8 @@ type RecordsWithoutSubject = model.RecordsWithoutSubject
 // number of records that it has dealt with, and can be nil. If it returns false, EraseDataSubject stops.
 //
 // For an empty subject, and for a transaction as db, the error matches [github.com/countersign/countersign.ErrMalformed]. A store that
-// is not built on package engine, or whose wrapper hides queues, gets a [*store.UnsupportedError].
+// is not built on package engine gets a [*store.UnsupportedError], and a wrapper that hides queues a
+// [*countersign.MalformedError].
 func EraseDataSubject(ctx context.Context, db store.Backend, d Decision, subject string, progress func(done int) bool) (DataSubjectErasure, error) {
 	if err := check(ctx, db); err != nil {
 		return DataSubjectErasure{}, err

@@ -196,13 +196,6 @@ func TestErasureOfOneTenantListsWhatMayBeAnothers(t *testing.T) {
 	assert.Equal(t, 1, d.copiesOf(strangersData))
 }
 
-// A oneTenantStore shows an operator only the queues of the first tenant.
-type oneTenantStore struct{ store.Wrapper }
-
-func (oneTenantStore) ListQueues(context.Context) ([]countersign.Scope, error) {
-	return []countersign.Scope{tenant(0)}, nil
-}
-
 func TestErasureLeavesTheMessagesOfAHiddenTenant(t *testing.T) {
 	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		for n, data := range []string{personalData, strangersData} {
@@ -210,7 +203,7 @@ func TestErasureLeavesTheMessagesOfAHiddenTenant(t *testing.T) {
 			require.NoError(d, relay.Send(d.Context(), d.db, relay.Message{Kind: "mail", Key: person, Tenant: tenant(n).Namespace, Payload: []byte(mailTo(person, data))}))
 		}
 		d.publish()
-		d.db = oneTenantStore{store.Wrap(d.db)}
+		d.db = consoleOf(d.db, tenant(0).Namespace)
 		assert.Empty(d, d.plan(q).LeftAlone)
 		d.requireErased(q)
 		assert.Equal(d, 1, d.copiesOf(strangersData))

@@ -40,7 +40,8 @@ type TenantRecords = model.TenantRecords
 // If it returns false, EraseTenant stops.
 //
 // A job of another queue can call it with its handler's context. For a job in the tenant's own queue, and for a transaction as db, the
-// error is a [*countersign.MalformedError]. A store that is not built on package engine, or whose wrapper hides queues, gets a
+// error is a [*countersign.MalformedError]. So it is for a wrapper that hides queues. A store that is not built on
+// package engine gets a
 // [*store.UnsupportedError]. A tenant without records is no error, but has a warning.
 func EraseTenant(ctx context.Context, db store.Backend, d Decision, tenant countersign.Namespace, progress func(done int) bool) (TenantErasure, error) {
 	if err := check(ctx, db); err != nil {

@@ -43,6 +43,10 @@ func WhoWasFirst(ctx context.Context, db store.Backend, action Action, items []I
 	}
 	explained := record.Distinct(items)
 	explained = explained[:min(len(explained), mostExplained)]
+	explained, err = record.KeepShown(ctx, v, explained, func(i Item) countersign.Subject { return i.Subject })
+	if err != nil {
+		return nil, err
+	}
 	logged, err := readLatestActs(ctx, v, explained)
 	if err != nil {
 		return nil, err

@@ -193,38 +193,16 @@ func TestLimitCanBeChangedBeforeTheFirstJobOfItsEventStore(t *testing.T) {
 	assert.Equal(t, 7, readNamedLimit(t, s.db, "limit/shop/endpoint").Concurrency)
 }
 
-// An onlyQueue store limits an operator to one tenant.
-type onlyQueue struct {
-	store.Wrapper
-	scope countersign.Scope
-}
-
-func (s onlyQueue) ListQueues(context.Context) ([]countersign.Scope, error) {
-	return []countersign.Scope{s.scope}, nil
-}
-
-func TestOperatorOfOneTenantSeesNoKeyOfAnother(t *testing.T) {
+func TestConsoleOfOneTenantHasNoNamedLimits(t *testing.T) {
 	s := newLimitedShop(t)
-	own := countersign.Namespace{EventStore: "default", Name: "eu"}.Scope()
-	s.add(webhookJob, "own", occurrence.RecordOptions{Scope: own})
-	confined := onlyQueue{store.Wrap(s.db), own}
-	change := ops.LimitsChange{Subject: endpointLimit + "/eu", Concurrency: 1, Operator: "eve", Reason: "slow"}
-	_, err := ops.ChangeLimits(t.Context(), confined, change)
-	require.NoError(t, err)
-
-	endpoint := readNamedLimit(t, confined, endpointLimit)
-	require.Len(t, endpoint.Keys, 1)
-	assert.Equal(t, "eu", endpoint.Keys[0].Key)
-	assert.Zero(t, endpoint.Running)
-
-	change.Subject = endpointLimit + "/slow"
-	_, err = ops.ReadNamedLimits(t.Context(), confined, change.Subject)
-	require.ErrorAs(t, err, new(*ops.UnknownSubjectError))
-	_, err = ops.ChangeLimits(t.Context(), confined, change)
-	require.ErrorAs(t, err, new(*ops.UnknownSubjectError))
-	change.Subject = endpointLimit
-	_, err = ops.ChangeLimits(t.Context(), confined, change)
-	require.ErrorIs(t, err, countersign.ErrMalformed)
+	s.add(webhookJob, "own", occurrence.RecordOptions{Scope: countersign.Namespace{EventStore: "default", Name: "eu"}.Scope()})
+	for _, subject := range []countersign.Subject{endpointLimit, endpointLimit + "/eu", endpointLimit + "/slow"} {
+		_, err := ops.ReadNamedLimits(t.Context(), consoleOf(s.db, "eu"), subject)
+		require.ErrorAs(t, err, new(*ops.UnknownSubjectError))
+		change := ops.LimitsChange{Subject: subject, Concurrency: 1, Operator: "eve", Reason: "slow"}
+		_, err = ops.ChangeLimits(t.Context(), consoleOf(s.db, "eu"), change)
+		require.ErrorAs(t, err, new(*ops.UnknownSubjectError))
+	}
 }
 
 func TestFullAndPausedKeysAreFoundAmongMany(t *testing.T) {

@@ -54,9 +54,10 @@ func States(kind string) []string { return list.States(kind) }
 // A delivery that was refused several times passes Since if its latest refusal does.
 //
 // Owners are in the order of their ids. Those that carry the messages of relay.Send are left out.
-// So are those that a wrapper's LoadOwner calls unknown, and all owners if a wrapper's ListQueues hides a queue.
+// So are those that a wrapper's LoadOwner calls unknown.
 //
-// The calls of jobs and flows are left out if a wrapper's ListQueues shows none of the queues of their tenant.
+// If a wrapper's ListQueues leaves out a queue, only jobs, schedules and triggers can be listed. Any other list gets a
+// [*countersign.MalformedError], because it would show the records of all tenants.
 //
 // Go on until Next is empty: a page can be short. The last one can be empty, and so can others with a Name, an Error, a time, the
 // State "failed" or "running", the reason of a wait, or a State of another kind than job. So can those of the default list.

@@ -233,13 +233,6 @@ func countsOfOutbox(t *testing.T, db store.Backend, tenant string) map[string]in
 	return byState
 }
 
-// An onlyEU store limits an operator to one tenant.
-type onlyEU struct{ store.Wrapper }
-
-func (onlyEU) ListQueues(context.Context) ([]countersign.Scope, error) {
-	return []countersign.Scope{namespaceNamed("eu").Scope()}, nil
-}
-
 func TestOperatorOfOneTenantSeesNoMessageOfAnother(t *testing.T) {
 	db, ofEU, ofUS := twoOrders(t)
 	require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "mail", ID: "order-1", Tenant: "without a queue"}))
@@ -248,7 +241,7 @@ func TestOperatorOfOneTenantSeesNoMessageOfAnother(t *testing.T) {
 	})
 	assert.Len(t, pendingMessages(t, store.Wrap(db), ""), 3, "a wrapper that hides nothing")
 
-	limited := onlyEU{store.Wrap(db)}
+	limited := consoleOf(db, "eu")
 	assert.Len(t, pendingMessages(t, limited, ""), 2)
 	assert.Empty(t, listAll(t, limited, ops.Filter{}))
 	assert.Zero(t, countsOfOutbox(t, limited, "")["parked"])

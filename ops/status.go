@@ -73,25 +73,18 @@ type Backlog struct {
 // It has what [ReadOverview] has, without the places where nothing waits, and with all gates in one backlog. Large numbers are cut: see
 // [github.com/countersign/countersign/occurrence.MaxCount], [github.com/countersign/countersign/ack.MaxCount] and
 // [github.com/countersign/countersign/relay.MaxBacklog].
-//
-// If a wrapper's ListQueues hides tenants, the status neither names nor quotes their records. The counts of the outbox
-// and of the gates still include them.
 func Status(ctx context.Context, db store.Backend) ([]Backlog, error) {
 	all, _, err := StatusWithReadModels(ctx, db)
 	return all, err
 }
 
 // StatusWithReadModels returns what [Status] does, and from the same read the projections and observers that have
-// caught up. If a wrapper's ListQueues hides tenants, caughtUp has only the observers of the remaining tenants.
+// caught up.
 func StatusWithReadModels(ctx context.Context, db store.Backend) (all, caughtUp []Backlog, _ error) {
 	if err := check(ctx, db); err != nil {
 		return nil, nil, err
 	}
-	report, err := backlog.Read(ctx, db, backlog.Options{Workers: true})
-	if err != nil {
-		return nil, nil, err
-	}
-	isHidden, err := hideTenants(ctx, storeOf(db), &report)
+	report, err := readReport(ctx, storeOf(db), backlog.Options{Workers: true})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -106,7 +99,7 @@ func StatusWithReadModels(ctx context.Context, db store.Backend) (all, caughtUp 
 		}
 		if !b.isIdle() {
 			all = append(all, b)
-		} else if p.IsReadModel() && !isHidden[p.Scope] {
+		} else if p.IsReadModel() {
 			caughtUp = append(caughtUp, b)
 		}
 	}

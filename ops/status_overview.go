@@ -123,7 +123,7 @@ type Place struct {
 
 	// CatchingUp says that an observer or a projection lags, and that Progress has the percentage of its sequence that
 	// it has passed, from 0 to 99. The lag is Waiting. For a projection both are estimates, because its feed has
-	// gaps. If a wrapper's ListQueues hides tenants, only the observers of the remaining tenants have these fields.
+	// gaps.
 	CatchingUp bool `json:"catching_up,omitzero"`
 	Progress   int  `json:"progress,omitzero"`
 
@@ -159,12 +159,8 @@ func ReadOverview(ctx context.Context, db store.Backend) (Overview, error) {
 		return Overview{}, err
 	}
 	ctx = port.Mark(ctx, func(m *port.Marks) { m.RoughCounts = true })
-	s := storeOf(db)
-	report, err := backlog.Read(ctx, s.DB, backlog.Options{IdleGates: true, Workers: true})
+	report, err := readReport(ctx, storeOf(db), backlog.Options{IdleGates: true, Workers: true})
 	if err != nil {
-		return Overview{}, err
-	}
-	if _, err := hideTenants(ctx, s, &report); err != nil {
 		return Overview{}, err
 	}
 	slices.SortFunc(report.Places, backlog.Compare)

@@ -178,7 +178,9 @@ func (d *diagnosis) adviseOnDelay(f *finding, late delay) {
 			f.Note = ""
 		}
 		f.Advice = "The limit " + p.Limit + " is used up or paused, so more workers would not help. The oldest job has waited for " + formatDuration(p.Age(d.now)) + "."
-		f.Buttons = append(f.Buttons, limitButton(p))
+		if !d.store.hasTenant() {
+			f.Buttons = append(f.Buttons, limitButton(p))
+		}
 	case possibleRateLimit:
 		f.Advice = "Its rate limit of " + ratetext.Limit(late.limits.RateLimit) + " can be the cause. If no job begins at all, a worker is missing."
 	case heldOrderKey:

@@ -6,11 +6,12 @@ import (
 	"log/slog"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/logging"
-	"github.com/countersign/countersign/ops/internal/tenancy"
+	records "github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/store"
 )
 
@@ -50,6 +51,19 @@ type Options struct {
 	// nil answers with status 401 and a line of text.
 	Unauthenticated http.Handler
 
+	// Tenant limits each request to the tenant that it returns, which is the name of a namespace in any event store.
+	// It is called after Authenticate, also concurrently. An empty result refuses the request. nil shows all tenants.
+	//
+	// A record is then shown, counted and changed only if it has that tenant, or if ShowsOwner names its owner. A
+	// job's calls have the job's tenant, and the audit log has only the entries about shown records. Answers, dead
+	// letters, consumers' messages, gates' calls, named limits, processes and storage have no tenant.
+	Tenant func(*http.Request) string
+
+	// ShowsOwner reports whether a tenant may see an owner, with its events, its partitions of projections, and its
+	// effects, except those that have another tenant. It is called for each owner that a page passes over, also
+	// concurrently. It needs Tenant. nil shows no owner.
+	ShowsOwner func(tenant, owner string) bool
+
 	// Title tells consoles apart, as in "shop, production". It is on every page.
 	Title string
 
@@ -67,8 +81,11 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// New returns the console of a store. It reads nothing, so it also succeeds while the database is away. If db or
-// Options.Authenticate is nil, or a duration is negative, the error is a [*countersign.MalformedError].
+// New returns the console of a store. It also succeeds while the database is away. If db or Options.Authenticate is
+// nil, a duration is negative, or ShowsOwner is set without Tenant, the error is a [*countersign.MalformedError].
+//
+// So it is if db is a wrapper whose ListQueues leaves out a queue: use Options.Tenant to hide tenants. New and each
+// request list the queues of a wrapper to find that out.
 //
 // Changes need a POST request whose header Sec-Fetch-Site or Origin shows that it comes from the same origin.
 func New(db store.Backend, o Options) (http.Handler, error) {
@@ -77,6 +94,8 @@ func New(db store.Backend, o Options) (http.Handler, error) {
 		return nil, &countersign.MalformedError{Field: "store", Reason: "is nil"}
 	case o.Authenticate == nil:
 		return nil, &countersign.MalformedError{Field: "Options.Authenticate", Reason: "is nil: it must say who the operator is. If you use console.BasicAuth, its password is empty"}
+	case o.ShowsOwner != nil && o.Tenant == nil:
+		return nil, &countersign.MalformedError{Field: "Options.ShowsOwner", Reason: "needs Options.Tenant, without which the console shows all owners"}
 	case o.MaxAge < 0:
 		return nil, &countersign.MalformedError{Field: "Options.MaxAge", Reason: "is negative"}
 	case o.Timeout < 0:
@@ -85,6 +104,9 @@ func New(db store.Backend, o Options) (http.Handler, error) {
 	o.MaxAge = cmp.Or(o.MaxAge, defaultMaxAge)
 	o.Timeout = cmp.Or(o.Timeout, defaultTimeout)
 	o.Command = cmp.Or(o.Command, "countersign")
+	if hidesQueues(db, o.Timeout) {
+		return nil, records.ErrHiddenQueues
+	}
 	site, err := loadSite(o.Command)
 	if err != nil {
 		return nil, err
@@ -143,6 +165,9 @@ var routes = map[string]route{
 	"named-limits":  namedLimitsRoute,
 }
 
+// tenantPages are the routes that the console of one tenant has. They read records only through [operatorStore].shown.
+var tenantPages = []string{"overview", "list", "search", "story", "audit", "action", "bulk", "erase", "limits"}
+
 // ServeHTTP implements [http.Handler].
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	operator, ok := h.authenticate(w, r)
@@ -150,11 +175,15 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	setSafetyHeaders(w.Header())
+	shown, ok := h.shownTo(w, r)
+	if !ok {
+		return
+	}
 	req := &request{
 		Request:  r,
 		query:    r.URL.Query(),
 		operator: operator,
-		store:    operatorStore{shown: &tenancy.Request{Backend: h.db}, db: h.db, operator: operator, timeout: h.options.Timeout},
+		store:    operatorStore{shown: shown, db: h.db, operator: operator, timeout: h.options.Timeout},
 		maxAge:   h.options.MaxAge,
 		hours:    &h.hours,
 	}
@@ -172,9 +201,13 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func dispatch(w http.ResponseWriter, r *request) (response, error) {
-	page, known := routes[cmp.Or(r.query.Get("page"), "overview")]
+	name := cmp.Or(r.query.Get("page"), "overview")
+	page, known := routes[name]
 	if !known || r.query.Has("file") {
 		return response{}, errNoPage
+	}
+	if r.store.hasTenant() && !slices.Contains(tenantPages, name) {
+		return response{}, errNotForTenants
 	}
 	if page.refuse != nil {
 		if err := page.refuse(r.operator); err != nil {
@@ -183,7 +216,7 @@ func dispatch(w http.ResponseWriter, r *request) (response, error) {
 	}
 	switch {
 	case isRead(r.Request):
-		return page.get(r)
+		return serve(r, page.get)
 	case page.post == nil:
 		w.Header().Set("Allow", "GET, HEAD")
 		return response{}, errMethod
@@ -201,7 +234,15 @@ func dispatch(w http.ResponseWriter, r *request) (response, error) {
 	if err != nil {
 		return response{}, errBadForm
 	}
-	return page.post(r)
+	return serve(r, page.post)
+}
+
+// serve makes a page, unless the store is refused.
+func serve(r *request, page func(*request) (response, error)) (response, error) {
+	if err := r.store.checkQueues(r.Context()); err != nil {
+		return response{}, err
+	}
+	return page(r)
 }
 
 func (h *handler) logger() *slog.Logger { return logging.Redacted(h.options.Logger) }

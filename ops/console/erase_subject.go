@@ -62,7 +62,7 @@ func previewSubjectErasure(r *request) (response, error) {
 	ctx, cancel := context.WithTimeout(r.Context(), r.store.timeout)
 	defer cancel()
 	p.HasChecked = true
-	p.WithoutSubject, err = ops.ListWithoutSubject(ctx, r.store.db)
+	p.WithoutSubject, err = ops.ListWithoutSubject(ctx, r.store.shown)
 	return res, err
 }
 
@@ -95,7 +95,7 @@ func (p *eraseSubjectPage) show(r *request, d ops.Decision, status int) (respons
 	ctx, cancel := context.WithTimeout(r.Context(), maxWorkTime+2*r.store.timeout)
 	defer cancel()
 	start := time.Now()
-	outcome, err := ops.EraseDataSubject(ctx, r.store.db, d, p.Subject, func(int) bool { return time.Since(start) < maxWorkTime })
+	outcome, err := ops.EraseDataSubject(ctx, r.store.shown, d, p.Subject, func(int) bool { return time.Since(start) < maxWorkTime })
 	if errors.Is(err, errors.ErrUnsupported) {
 		p.IsUnsupported = true
 		return p.response(http.StatusNotImplemented), nil

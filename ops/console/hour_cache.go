@@ -26,13 +26,14 @@ type lastHour struct {
 	err          error     // then there is no report
 
 	port   inspect.Port // of the store that was read; nil if it was not reached
+	tenant string       // of the request; empty for all
 	scopes map[countersign.Scope]bool
 }
 
 // An hourCache keeps the reads of the last hour, so that open overviews cost one read in a minute together. A failed
 // read is kept too, because a database that is too slow for it must not get it more often.
 //
-// A wrapper can show each request other tenants, or lead it to another store. So there is a read for each such view.
+// Each request can have another tenant, or be led to another store by a wrapper. So there is a read for each such view.
 type hourCache struct {
 	mu    sync.Mutex // is held during a read, which has a timeout
 	reads []*lastHour
@@ -41,7 +42,7 @@ type hourCache struct {
 // get returns the last hour for the job kinds of an overview, or nil if it has none. The error is for the log, and only
 // the request that has met it gets it.
 func (c *hourCache) get(ctx context.Context, s operatorStore, o ops.Overview) (*lastHour, error) {
-	wanted := &lastHour{since: o.Now.Add(-time.Hour), until: o.Now, scopes: map[countersign.Scope]bool{}}
+	wanted := &lastHour{since: o.Now.Add(-time.Hour), until: o.Now, tenant: s.shown.Tenant, scopes: map[countersign.Scope]bool{}}
 	var triggers []inspect.QueueTrigger
 	for _, p := range o.Places {
 		if p.Kind == ops.TriggerPlace {
@@ -64,7 +65,7 @@ func (c *hourCache) get(ctx context.Context, s operatorStore, o ops.Overview) (*
 	defer c.mu.Unlock()
 	c.reads = slices.DeleteFunc(c.reads, func(h *lastHour) bool { return o.Now.Sub(h.until).Abs() >= hourMaxAge })
 	for _, h := range c.reads {
-		if port.IsUnwrapped(s.db) || h.serves(wanted) {
+		if h.tenant == wanted.tenant && (port.IsUnwrapped(s.db) || h.serves(wanted)) {
 			return h, nil
 		}
 	}

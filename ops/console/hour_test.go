@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -105,17 +107,6 @@ func TestLastHourShowsNoZeroForWhatIsGone(t *testing.T) {
 	assert.Regexp(t, "The last 10 min Retention has removed older jobs.* Completed 3 Failed flows 0", newClient(t, db, "ann").get("").text())
 }
 
-// tenantOfSession shows the tenant that is set when a request comes.
-type tenantOfSession struct {
-	store.Wrapper
-	tenant *string
-}
-
-func (w tenantOfSession) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
-	all, err := w.Wrapper.ListQueues(ctx)
-	return slices.DeleteFunc(all, func(s countersign.Scope) bool { return *w.tenant != "" && s.Namespace != *w.tenant }), err
-}
-
 func TestTenantsDoNotShareTheirLastHour(t *testing.T) {
 	database := countersigntest.Memory(t)
 	db := database.Open()
@@ -125,17 +116,18 @@ func TestTenantsDoNotShareTheirLastHour(t *testing.T) {
 	flows.Tenant = "us"
 	flows.Fail(10)
 	var tenant string
-	ann := newClient(t, tenantOfSession{store.Wrap(db), &tenant}, "ann")
+	ann := newClient(t, db, "ann")
+	ofSession := ann
+	ofSession.handler = newConsole(t, db, console.Options{Tenant: func(*http.Request) string { return tenant }})
 	for range 2 { // the second round has only reads of the first
 		for name, want := range map[string]string{"": "3 Failed flows 10", "eu": "3 Failed flows 0", "us": "0 Failed flows 10"} {
 			tenant = name
-			text := ann.get("").text()
+			text := map[bool]client{true: ann, false: ofSession}[name == ""].get("").text()
 			assert.Contains(t, text, "Completed "+want)
 			assert.Equal(t, name != "eu", strings.Contains(text, incident.Secret), name)
 		}
 		flows.Complete(1)
 	}
-	tenant = ""
 	assert.Contains(t, ann.get("").click("flow:renewal").text(), "By error")
 	assert.Contains(t, ann.get("?page=overview&kind=trigger").text(), "flow:renewal 2 tenants 3 10 0")
 }

@@ -53,7 +53,7 @@ func showList(r *request) (response, error) {
 	kind := listOf(f)
 	all := firstPageOf(f)
 	data := &listPage{Title: kind.title, About: kind.about, Form: r.filterForm(kind, f)}
-	if kind.kind == countersign.TriggerSubject {
+	if kind.kind == countersign.TriggerSubject && !r.store.hasTenant() {
 		data.Related = []button{{Label: "Named limits", URL: namedLimitLink("")}}
 	}
 	res := response{template: "list", title: kind.title, section: kind.link(), data: data}

@@ -26,6 +26,11 @@ type menuItem struct {
 
 // usage returns the sections to show. If the store does not answer, these are all.
 func (m *menu) usage(ctx context.Context, s operatorStore) inspect.Usage {
+	if s.hasTenant() { // the store's usage is that of all tenants
+		usage := allUsed
+		usage.Owners = s.shown.ShowsOwner != nil
+		return usage
+	}
 	before := m.known.Load()
 	var known inspect.Usage
 	if before != nil {
@@ -43,12 +48,16 @@ func (m *menu) usage(ctx context.Context, s operatorStore) inspect.Usage {
 }
 
 // menuItems always has the current section, so that a page that is opened by its URL has its place.
-func menuItems(usage inspect.Usage, section string) []menuItem {
+func menuItems(usage inspect.Usage, section string, hasTenant bool) []menuItem {
 	items := []menuItem{
 		{Icon: "overview", Label: "Overview", Key: "o", URL: overviewLink},
 		{Icon: "alert", Label: everyKind.title, Key: "n", URL: listLink("")},
-		{Icon: "process", Label: "Processes", Key: "w", URL: processesLink},
-		{Icon: "database", Label: "Storage", Key: "b", URL: storageLink},
+	}
+	if !hasTenant {
+		items = append(items,
+			menuItem{Icon: "process", Label: "Processes", Key: "w", URL: processesLink},
+			menuItem{Icon: "database", Label: "Storage", Key: "b", URL: storageLink},
+		)
 	}
 	if usage.Observers || section == readModelsLink {
 		items = append(items, menuItem{Icon: "read-model", Label: readModelsTitle, Key: "r", URL: readModelsLink})

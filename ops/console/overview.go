@@ -126,10 +126,11 @@ func showOverview(r *request) (response, error) {
 	if err != nil {
 		return response{}, err
 	}
-	if !data.IsPart {
+	isWholeStore := !data.IsPart && !r.store.hasTenant()
+	if isWholeStore {
 		data.Storage = findStorageConcerns(r)
 	}
-	if len(data.Sections) == 0 && !data.IsPart {
+	if len(data.Sections) == 0 && isWholeStore {
 		list, err := r.store.processes(r.Context())
 		if err != nil {
 			return response{}, err

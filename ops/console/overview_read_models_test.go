@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/incident"
-	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 )
@@ -20,6 +19,6 @@ func TestReadModelsHaveTheirLagAndProgress(t *testing.T) {
 
 	const bar = `<progress value="40" max="100"`
 	assert.Contains(t, models.html, bar)
-	assert.Contains(t, newClient(t, oneTenant{store.Wrap(db), "globex"}, "ann").get("").html, bar)
-	assert.NotContains(t, newClient(t, oneTenant{store.Wrap(db), "acme"}, "ann").get("").html, "<progress")
+	assert.Contains(t, tenantClient(t, db, "globex").get("").html, bar)
+	assert.NotContains(t, tenantClient(t, db, "acme").get("").html, "<progress")
 }

@@ -1,16 +1,19 @@
 package console_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"slices"
+	"net/http"
 	"strings"
 	"testing"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/tenant"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
@@ -18,97 +21,111 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-type oneTenant struct {
+// withoutOwners refuses the owners of all tenants but acme. It hides no queue, so no console refuses it.
+type withoutOwners struct {
 	store.Wrapper
-	name string
+	err error // nil calls them unknown
 }
 
-func (t oneTenant) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
-	all, err := t.Wrapper.ListQueues(ctx)
-	return slices.DeleteFunc(all, func(s countersign.Scope) bool { return s.Namespace != t.name }), err
-}
-
-func (t oneTenant) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.Image, error) {
-	isOwn := strings.HasPrefix(req.Owner, t.name+"/") // your rule for whose owner it is
-	if !isOwn && !strings.HasPrefix(req.Owner, "countersign:outbox:") {
-		return durable.Image{}, &durable.UnknownOwnerError{Owner: req.Owner}
+func (w withoutOwners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.Image, error) {
+	if !strings.HasPrefix(req.Owner, "acme/") {
+		return durable.Image{}, cmp.Or[error](w.err, &durable.UnknownOwnerError{Owner: req.Owner})
 	}
-	return t.Wrapper.LoadOwner(ctx, req)
+	return w.Wrapper.LoadOwner(ctx, req)
 }
 
-func TestConsoleOfOneTenantHidesTheOwnersOfOthers(t *testing.T) {
-	db := memory.New()
-	for _, owner := range []string{"abc/patient-1", "abc/patient-2", "acme/order-1", "acme/order-2", "globex/patient-3"} {
-		event := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(`"a private matter"`)}
-		_, err := db.CommitOwner(t.Context(), durable.Commit{Owner: owner, Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Append(event)})
-		require.NoError(t, err)
-	}
-	acme := oneTenant{store.Wrap(db), "acme"}
-	c := newClient(t, acme, "ann")
-	const list = "?page=list&kind=owner"
-	assert.Contains(t, c.get(list).click("acme/order-1").text(), "a private matter")
-	assert.NotContains(t, c.get(list).html, "patient")
-	for link, secret := range map[string]string{
-		"?page=search&q=globex/pat":                      "patient",
-		"?page=search&q=globex/patient-3":                "at position",
-		"?page=story&subject=owner/globex%252Fpatient-3": "a private matter",
-	} {
-		assert.Contains(t, newClient(t, db, "ann").get(link).html, secret, link)
-		assert.NotContains(t, c.get(link).html, secret, link)
-	}
-	first, err := ops.List(t.Context(), acme, ops.Filter{Kind: countersign.OwnerSubject, Limit: 1})
-	require.NoError(t, err)
-	assert.Len(t, first.Items, 1)
-	rest, err := ops.List(t.Context(), acme, ops.Filter{Kind: countersign.OwnerSubject, After: first.Next})
-	require.NoError(t, err)
-	assert.Len(t, rest.Items, 1)
-	allowed, err := ops.List(t.Context(), forbidding{acme}, ops.Filter{Kind: countersign.OwnerSubject})
-	require.NoError(t, err)
-	assert.Len(t, allowed.Items, 2)
-
-	enqueueFor(t, db, "globex")
-	assert.NotContains(t, c.get(list).html, "order-1", "a wrapper that hides a queue may have forgotten the owners")
-}
-
-// forbidding refuses the owners of other tenants with an error of its own.
-type forbidding struct{ oneTenant }
-
-func (f forbidding) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.Image, error) {
-	image, err := f.oneTenant.LoadOwner(ctx, req)
-	if err != nil {
-		return durable.Image{}, errors.New("forbidden")
-	}
-	return image, nil
-}
-
-func TestOneTenantFindsItsOutboxMessagesByKey(t *testing.T) {
-	db := memory.New()
-	require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "mail", Key: "order-7", Tenant: "acme", Payload: []byte("1")}))
-	enqueueFor(t, db, "acme")
-	enqueueFor(t, db, "globex")
-	acme := oneTenant{store.Wrap(db), "acme"}
-	found, err := ops.Search(t.Context(), acme, "order-7")
-	require.NoError(t, err)
-	assert.NotEmpty(t, found.Items)
-	plan, err := ops.PlanErasure(t.Context(), acme, ops.ErasureQuery{ID: "order-7"})
-	require.NoError(t, err)
-	assert.NotEmpty(t, plan.Records)
-}
-
-func TestEffectOfAHiddenOwnerHasNoPage(t *testing.T) {
-	db := memory.New()
+// commitWithLetter creates an owner with an event and an effect.
+func commitWithLetter(ctx context.Context, t *testing.T, db store.Backend, owner string) {
+	t.Helper()
 	payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(`"a private matter"`)}
-	_, err := db.CommitOwner(t.Context(), durable.Commit{
-		Owner: "globex/patient-3", Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Append(payload),
+	_, err := db.CommitOwner(ctx, durable.Commit{
+		Owner: owner, Create: true, Inbox: durable.Inbox{ID: "command-17"}, State: durable.Append(payload),
 		Effects: []durable.Intent{{ID: "letter", Kind: "mail", Payload: payload}},
 	})
 	require.NoError(t, err)
-	for _, page := range []string{"?page=story&subject=", "?page=search&q="} {
-		link := page + "effect/globex%252Fpatient-3/letter"
-		assert.NotContains(t, newClient(t, oneTenant{store.Wrap(db), "acme"}, "ann").get(link).html, "a private matter")
+}
+
+func TestConsoleShowsOnlyTheOwnersOfItsTenant(t *testing.T) {
+	db := memory.New()
+	for _, owner := range []string{"abc/patient-1", "abc/patient-2", "acme/order-1", "acme/order-2", "globex/patient-3"} {
+		commitWithLetter(t.Context(), t, db, owner)
 	}
-	own := newClient(t, oneTenant{store.Wrap(db), "globex"}, "ann")
-	assert.Contains(t, own.get("?page=story&subject=effect/globex%252Fpatient-3/letter").html, "a private matter")
+	const list = "?page=list&kind=owner"
+	for name, c := range map[string]client{
+		"option":  tenantClient(t, db, "acme"),
+		"wrapper": newClient(t, withoutOwners{Wrapper: store.Wrap(db)}, "ann"),
+	} {
+		assert.Contains(t, c.get(list).click("acme/order-1").text(), "a private matter", name)
+		assert.Contains(t, c.get("?page=story&subject=effect/acme%252Forder-1/letter").text(), "a private matter", name)
+		for link, secret := range map[string]string{
+			list:                              "patient",
+			"?page=search&q=globex/pat":       "patient",
+			"?page=search&q=globex/patient-3": "at position",
+			"?page=story&subject=owner/globex%252Fpatient-3":         "a private matter",
+			"?page=story&subject=effect/globex%252Fpatient-3/letter": "a private matter",
+		} {
+			assert.Contains(t, newClient(t, db, "ann").get(link).html, secret, link)
+			assert.NotContains(t, c.get(link).html, secret, "%s: %s", name, link)
+		}
+	}
+
+	withoutFunction := newClient(t, db, "ann")
+	withoutFunction.handler = newConsole(t, db, console.Options{Tenant: func(*http.Request) string { return "acme" }})
+	assert.NotContains(t, withoutFunction.get(list).html, "order-1")
+	assert.Equal(t, http.StatusNotFound, withoutFunction.get("?page=story&subject=owner/acme%252Forder-1").status)
+
+	forbidding := withoutOwners{store.Wrap(db), errors.New("forbidden")}
+	first, err := ops.List(t.Context(), forbidding, ops.Filter{Kind: countersign.OwnerSubject, Limit: 1})
+	require.NoError(t, err)
+	assert.Len(t, first.Items, 1)
+	assert.Len(t, listAll(t, forbidding, ops.Filter{Kind: countersign.OwnerSubject, After: first.Next}), 1)
+}
+
+func TestSkipAllLeavesTheMessageOfAnOwnerThatAWrapperHides(t *testing.T) {
+	db := memory.New()
+	for _, owner := range []string{"acme/order-1", "globex/order-1"} {
+		commitWithLetter(t.Context(), t, db, owner)
+		parkNext(t, db)
+	}
+	result := newClient(t, withoutOwners{Wrapper: store.Wrap(db)}, "ann").get("?page=list&kind=effect").click("Skip all").submit("reason", "obsolete")
+	assert.Contains(t, result.text(), "that this console does not show")
+	left := listAll(t, db, ops.Filter{Kind: countersign.EffectSubject})
+	require.Len(t, left, 1)
+	assert.Contains(t, left[0].Subject, "globex")
+}
+
+func TestTenantsEffectDoesNotRevealItsOwner(t *testing.T) {
+	db := memory.New()
+	commitWithLetter(tenant.NewContext(t.Context(), "acme"), t, db, "warehouse")
+	c := tenantClient(t, db, "acme")
+	effect := c.get("?page=story&subject=effect/warehouse/letter")
+	assert.Contains(t, effect.text(), "a private matter")
+	assert.NotContains(t, effect.html, "command-17")
+	assert.Equal(t, http.StatusNotFound, c.get("?page=story&subject=owner/warehouse").status)
+}
+
+func TestShownOwnerRevealsNoMessageOfAnotherTenant(t *testing.T) {
+	db := memory.New()
+	commitWithLetter(tenant.NewContext(t.Context(), "globex"), t, db, "warehouse")
+	require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "mail", Key: "order-7", Payload: []byte("1")}))
+	c := newClient(t, db, "ann")
+	c.handler = newConsole(t, db, console.Options{
+		Tenant:     func(*http.Request) string { return "acme" },
+		ShowsOwner: func(string, string) bool { return true },
+	})
+	assert.NotContains(t, c.get("?page=story&subject=owner/warehouse").html, "warehouse/letter")
+	assert.NotContains(t, c.get("?page=list&kind=effect&state=pending").html, "<tr data-row")
+}
+
+// parkNext parks the outbox message that a relay gets next.
+func parkNext(t *testing.T, db store.Backend) {
+	t.Helper()
+	claimed, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r"})
+	require.NoError(t, err)
+	for _, c := range claimed {
+		_, err = db.SettleEffects(t.Context(), relay.SettleEffects{Lease: c.Lease, Failed: c.Publications[0].Effect.ID, Error: "too large", Park: true})
+		require.NoError(t, err)
+	}
 }
 
 func enqueueFor(t *testing.T, db *memory.Store, tenant string) {

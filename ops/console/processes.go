@@ -72,5 +72,7 @@ func (d *diagnosis) adviseOnRunner(f *finding, p ops.Place) {
 	default:
 		f.Advice += "A listed process may take it, but has not. It can be busy with other work, hang, or have just died: see its log."
 	}
-	f.Buttons = append(f.Buttons, button{Label: "See processes", URL: processesLink})
+	if !d.store.hasTenant() {
+		f.Buttons = append(f.Buttons, button{Label: "See processes", URL: processesLink})
+	}
 }

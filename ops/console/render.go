@@ -149,6 +149,7 @@ type layout struct {
 	Title    string
 	Site     string
 	Operator Operator
+	Tenant   string // empty for all
 	Menu     []menuItem
 	Search   string
 	Data     any
@@ -166,7 +167,8 @@ func (h *handler) write(w http.ResponseWriter, r *request, res response) {
 	}
 	var page bytes.Buffer
 	err := h.site.pages[res.template].Execute(&page, layout{
-		Title: res.title, Site: h.options.Title, Operator: r.operator, Menu: menuItems(usage, res.section), Search: r.query.Get("q"), Data: res.data,
+		Title: res.title, Site: h.options.Title, Operator: r.operator, Tenant: r.store.shown.Tenant,
+		Menu: menuItems(usage, res.section, r.store.hasTenant()), Search: r.query.Get("q"), Data: res.data,
 	})
 	if err != nil {
 		h.logger().ErrorContext(r.Context(), "countersign: the console could not make a page", "error", err.Error())

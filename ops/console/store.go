@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/ops"
-	"github.com/countersign/countersign/ops/internal/tenancy"
+	records "github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/store"
 )
 
@@ -20,11 +20,11 @@ const hiddenError = "The error is hidden from you, because it can quote a payloa
 // An operatorStore is the store as one operator may see it. Pages have no other way to the store, so no template needs to hide
 // anything. Each call ends after the timeout.
 type operatorStore struct {
-	// shown is the db for whatever reads or changes the records of tenants. With it, package ops leaves out hidden
-	// ones.
-	shown *tenancy.Request
+	// shown is the db for the functions of package ops, which then keep to the request's tenant.
+	shown *records.Console
 
-	// db is for what all tenants share, and for calls that do not go through package ops.
+	// db reaches the records of all tenants. Use it only for a record that shown has returned, or on a page that is
+	// not for tenants.
 	db store.Backend
 
 	operator Operator
@@ -118,7 +118,7 @@ func (s operatorStore) story(ctx context.Context, subject countersign.Subject, o
 func (s operatorStore) acts(ctx context.Context, f ops.ActFilter) (ops.ActPage, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	return ops.ListActs(ctx, s.db, f)
+	return ops.ListActs(ctx, s.shown, f)
 }
 
 // do carries out a decision in the operator's name, for those items that offer its action and are as they were seen.

@@ -34,7 +34,7 @@ const (
 	shownTenant  = "acme"
 	hiddenTenant = "zork"
 
-	// private is the class of the markers that no other tenant may see. The other classes are in sharedThings.
+	// private is the class of the markers of records that have a tenant, or an owner that is named for one.
 	private = "private"
 )
 
@@ -85,18 +85,6 @@ func newMarket(t *testing.T) *market {
 	return m
 }
 
-// limited returns the store of the shown tenant's console, with all that the manual recommends.
-func (m *market) limited() store.Backend {
-	return ownObservers{oneTenant{store.Wrap(m.db), shownTenant}}
-}
-
-type ownObservers struct{ oneTenant }
-
-func (o ownObservers) ListObservers(ctx context.Context) ([]eventlog.ObserverStatus, error) {
-	all, err := o.oneTenant.ListObservers(ctx)
-	return slices.DeleteFunc(all, func(s eventlog.ObserverStatus) bool { return s.Key.Sequence.Namespace.Name != o.name }), err
-}
-
 func listAll(t *testing.T, db store.Backend, f ops.Filter) []ops.Item {
 	t.Helper()
 	page, err := ops.List(t.Context(), db, f)
@@ -114,7 +102,13 @@ func (s stall) check(_ any, err error) {
 	require.NoError(s.t, err)
 }
 
-func (s stall) marker(class, what string) string { return s.tenant + "-" + class + "-" + what }
+// marker names the hidden tenant also in those records of the shown one that have no tenant, because nobody may see them.
+func (s stall) marker(class, what string) string {
+	if s.tenant == shownTenant && slices.Contains([]string{"consumer", "gate", "letter", "untenanted", "queueless"}, class) {
+		return hiddenTenant + "-" + class + "-" + what + "-of-" + s.tenant
+	}
+	return s.tenant + "-" + class + "-" + what
+}
 
 // name returns the marker of an id or a key, which an operator can search for.
 func (s stall) name(class, what string) string {
@@ -185,10 +179,10 @@ func (s stall) addJobs() {
 	s.decide(ops.Pause, s.note(private, countersign.TriggerSubject, "default", s.tenant, "export"))
 	s.note(private, countersign.TriggerSubject, "default", s.tenant, "invoice")
 
-	forgotten := occurrence.RecordOptions{Scope: queueOf(s.tenant), ID: s.name("erasure", "job"), Delay: time.Hour}
-	recorded, err := invoice.Record(s.t.Context(), s.db, s.marker(private, "payload"), &forgotten)
+	shared := occurrence.RecordOptions{Scope: countersign.Application("default"), ID: s.name("untenanted", "job"), Delay: time.Hour}
+	recorded, err := occurrence.Define[string]("report", occurrence.JobOptions{}).Record(s.ctx, s.db, s.marker("untenanted", "payload"), &shared)
 	require.NoError(s.t, err)
-	s.note("erasure", countersign.JobSubject, recorded.ID)
+	s.note("untenanted", countersign.JobSubject, recorded.ID)
 
 	schedule := occurrence.ScheduleOptions{Scope: queueOf(s.tenant), ID: s.name(private, "schedule")}
 	require.NoError(s.t, invoice.Schedule(s.ctx, s.db, "0 0 29 2 *", s.marker(private, "payload"), &schedule))
@@ -263,7 +257,7 @@ func (s stall) addOutbox() {
 	fail("row", true)
 }
 
-// ownerID returns an id that [oneTenant] shows only if it is of the shown tenant.
+// ownerID returns an id that [tenantClient] shows only if it is of the shown tenant.
 func (s stall) ownerID(class string) string {
 	if s.tenant == shownTenant {
 		return shownTenant + "/" + s.name(class, "owner")

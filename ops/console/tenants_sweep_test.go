@@ -8,7 +8,6 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -22,118 +21,57 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A sharedThing is something that the operators of one tenant reach although it is not theirs.
-type sharedThing struct {
-	name      string   // as in the table of console.md
-	class     string   // of its markers in a [market]; empty if it shows only numbers and the names of the program
-	entrances []string // that lead to nothing else: see [console.Entrances]
-	canChange bool
-}
-
-// sharedThings is all that tenants share. Whatever else the console shows or does must pass the sweep.
-var sharedThings = []sharedThing{
-	{name: "The audit log", class: "audit", entrances: []string{"GET audit"}},
-	{name: "The overview's counts of the outbox, calls and `new_jobs`"},
-	{name: "Processes and storage", entrances: []string{"GET processes", "GET storage"}},
-	{name: "Named limits"},
-	{name: "Answers of `once.Do` and of HTTP requests", class: "answer", canChange: true},
-	{name: "Consumers' messages", class: "consumer", canChange: true},
-	{name: "Gates' calls", class: "gate", canChange: true},
-	{name: "Dead letters", class: "letter", entrances: []string{"action withdraw", "bulk withdraw"}, canChange: true},
-	{name: "The outbox rows of hidden owners", class: "row"},
-	{name: "Jobs and outbox messages without a tenant", class: "untenanted", canChange: true},
-	{name: "Tenants without queues", class: "queueless", canChange: true},
-	{name: "Erasure by a job's id", class: "erasure", canChange: true},
-}
-
-func TestManualListsWhatTenantsShare(t *testing.T) {
-	manual, err := os.ReadFile("../../docs/run/console.md")
-	require.NoError(t, err)
-	_, section, _ := strings.Cut(string(manual), "### What all tenants share")
-	section, _, _ = strings.Cut(section, "\n#")
-	var want, got []sharedThing
-	for _, row := range regexp.MustCompile(`(?m)^\| ([A-Z].*) \| .* \| (.*) \|$`).FindAllStringSubmatch(section, -1) {
-		got = append(got, sharedThing{name: row[1], canChange: !strings.HasPrefix(row[2], "Nothing")})
-	}
-	for _, thing := range sharedThings {
-		want = append(want, sharedThing{name: thing.name, canChange: thing.canChange})
-	}
-	assert.Equal(t, want, got)
-}
+// pagesOfAllTenants are the entrances that lead to no record of a tenant: see [console.Entrances]. The sweep must try
+// each other one on a record of the hidden tenant.
+var pagesOfAllTenants = []string{"GET processes", "GET storage"}
 
 var superuser = console.Operator{Name: "ann", MayAct: true, MaySeePayloads: true, MayErase: true, MayChangeLimits: true}
 
 // The sweep collects every link and form of the whole console and of the limited one, before anything is changed.
-// Then it sends them all to the limited console. No answer may have a private marker of the hidden tenant that the
-// request did not bring, and the private records must stay as they were.
+// Then it sends them all to the limited console. No answer may have a marker of the hidden tenant that the request
+// did not bring, and all records with such a marker must stay as they were.
 func TestLimitedConsoleLeavesOtherTenantsAlone(t *testing.T) {
 	tier.Slow(t)
 	m := newMarket(t)
 	before := m.snapshot(t)
-	limited := clientOf(t, m.limited(), superuser)
+	limited := tenantClient(t, m.db, shownTenant)
 	visits := explore(clientOf(t, m.db, superuser), m.starts(), nil, func(visit, page) {})
-	isSeen := map[string]bool{} // the classes of the markers that the limited console has shown
 	inspect := func(v visit, answer page) {
 		assert.NotContains(t, []int{http.StatusInternalServerError, http.StatusServiceUnavailable}, answer.status, v.link)
-		for _, marker := range v.newMarkers(answer) {
-			class := classOf(marker)
-			isSeen[class] = true
-			isShared := slices.ContainsFunc(sharedThings, func(s sharedThing) bool { return s.class == class && class != "" })
-			isTenantInLog := marker == hiddenTenant && v.query().Get("page") == "audit"
-			isInErasure := m.erasesJob(v, private, "erasure") && !strings.Contains(marker, "payload")
-			assert.True(t, isShared || isTenantInLog || isInErasure, "%s %s shows %s", v.method(), v.link, marker)
-		}
+		assert.Empty(t, v.newMarkers(answer), "%s %s", v.method(), v.link)
 	}
 	visits = append(visits, explore(limited, nil, visits, inspect)...)
 	require.Equal(t, before, m.snapshot(t), "a link or a preview has changed a record")
 
-	// Erasures are last, because they leave nothing for the other forms to change. An erasure by a job's id is shared,
-	// so it is only sent for the one job that is there for it.
-	forms := slices.DeleteFunc(slices.Clone(visits), func(v visit) bool { return !v.isChange() || m.erasesJob(v, private) })
+	// Erasures are last, because they leave nothing for the other forms to change.
+	forms := slices.DeleteFunc(slices.Clone(visits), func(v visit) bool { return !v.isChange() })
 	for _, isErasure := range []bool{false, true} {
 		for _, form := range forms {
 			if strings.HasPrefix(form.query().Get("page"), "erase") != isErasure {
 				continue
 			}
 			answer := form.send(limited)
-			// The form of a whole limit objects that it is shared.
-			if form.query().Get("subject") != "limit/default/provider" {
-				assert.NotEqual(t, http.StatusBadRequest, answer.status, "the sweep can't fill in %s", form.link)
-			}
+			assert.NotEqual(t, http.StatusBadRequest, answer.status, "the sweep can't fill in %s", form.link)
 			inspect(form, answer)
 		}
 	}
 	t.Logf("%d links and previews, %d forms", len(visits)-len(forms), len(forms))
 
-	after := m.snapshot(t)
-	assert.Equal(t, before[private], after[private])
-	for _, thing := range sharedThings {
-		if thing.class != "" {
-			assert.True(t, isSeen[thing.class], "%s: it is no longer shown, so take it off the list", thing.name)
-			assert.Equal(t, thing.canChange, !maps.Equal(before[thing.class], after[thing.class]), "%s: has it changed?", thing.name)
-		}
-	}
-	assert.Empty(t, m.missedEntrances(visits), "give the market a record that leads there, or add these to sharedThings")
+	assert.Equal(t, before, m.snapshot(t))
+	assert.Empty(t, m.missedEntrances(visits), "give the market a record that leads there, or add these to pagesOfAllTenants")
 }
 
-// erasesJob reports whether a visit is to the erasure of a hidden job by its id, if the job has one of some classes.
-func (m *market) erasesJob(v visit, classes ...string) bool {
-	job := countersign.NewSubject(countersign.JobSubject, v.query().Get("id"))
-	return v.query().Get("page") == "erase" && slices.ContainsFunc(classes, func(class string) bool { return slices.Contains(m.subjects[class], job) })
-}
-
-// missedEntrances returns the pages and actions that are not shared, and that no visit has tried on a private record.
+// missedEntrances returns the pages and actions that no visit has tried on a hidden record.
 func (m *market) missedEntrances(visits []visit) []string {
 	isCovered := map[string]bool{}
-	for _, thing := range sharedThings {
-		for _, entrance := range thing.entrances {
-			isCovered[entrance] = true
-		}
+	for _, entrance := range pagesOfAllTenants {
+		isCovered[entrance] = true
 	}
+	hidden := slices.Concat(slices.Collect(maps.Values(m.subjects))...)
 	for _, v := range visits {
 		request := v.text()
-		hasSubject := slices.ContainsFunc(m.subjects[private], func(s countersign.Subject) bool { return strings.Contains(request, string(s)) })
-		if !v.leadsToPrivate && !hasSubject && !strings.Contains(request, hiddenTenant+"-"+private) {
+		hasSubject := slices.ContainsFunc(hidden, func(s countersign.Subject) bool { return strings.Contains(request, string(s)) })
+		if !v.leadsToHidden && !hasSubject && !strings.Contains(request, hiddenTenant+"-") {
 			continue
 		}
 		page := cmp.Or(v.query().Get("page"), "overview")
@@ -160,8 +98,13 @@ func (m *market) starts() []visit {
 	for _, text := range texts {
 		links = append(links, "?page=search&q="+url.QueryEscape(text))
 	}
+	for _, subject := range m.subjects[private] {
+		if id, isJob := strings.CutPrefix(string(subject), "job/"); isJob {
+			links = append(links, "?page=erase&id="+id)
+		}
+	}
 	links = append(links,
-		"?page=erase&id="+strings.TrimPrefix(string(m.subjects["erasure"][0]), "job/"),
+		"?page=erase&id="+strings.TrimPrefix(string(m.subjects["untenanted"][0]), "job/"),
 		"?page=named-limits&subject=limit/default/provider&key="+hiddenTenant+"-private-key-retrying",
 	)
 	var visits []visit
@@ -190,7 +133,7 @@ func (m *market) snapshot(t *testing.T) map[string]map[countersign.Subject]strin
 				continue
 			}
 			require.NoError(t, err)
-			// Only the record's own entries count, because its cause can be shared.
+			// Only the record's own entries count, because other records come and go in its story.
 			own := slices.DeleteFunc(story.Entries, func(e ops.Entry) bool { return e.Subject != subject })
 			add(class, subject, []any{story.Items[0].State, story.Items[0].Seen, story.Items[0].Error, own})
 		}
@@ -209,7 +152,7 @@ type visit struct {
 	link string
 	form url.Values // nil for a link
 
-	leadsToPrivate bool // the answer to it has had a private marker
+	leadsToHidden bool // the answer to it has had a marker of the hidden tenant
 }
 
 func (v visit) query() url.Values {
@@ -246,7 +189,7 @@ var markerPattern = regexp.MustCompile(hiddenTenant + `[\w-]*`)
 // newMarkers returns the markers of an answer that are not just quoted from its request.
 func (v visit) newMarkers(answer page) []string {
 	sent := markerPattern.FindAllString(v.text(), -1)
-	shown := answer.html
+	shown := answer.html + " " + answer.header.Get("Location")
 	for _, form := range formsOf(answer) {
 		shown += " " + form.text()
 	}
@@ -255,11 +198,6 @@ func (v visit) newMarkers(answer page) []string {
 		// A page can shorten a marker.
 		return slices.ContainsFunc(sent, func(other string) bool { return strings.HasPrefix(other, marker) })
 	})
-}
-
-func classOf(marker string) string {
-	class, _, _ := strings.Cut(strings.TrimPrefix(marker, hiddenTenant+"-"), "-")
-	return class
 }
 
 // explore makes some visits, and follows all links and previews from there. It changes nothing, and returns all visits
@@ -276,7 +214,7 @@ func explore(c client, starts, known []visit, inspect func(visit, page)) []visit
 		}
 		answer := all[i].send(c)
 		inspect(all[i], answer)
-		all[i].leadsToPrivate = strings.Contains(answer.html, hiddenTenant+"-"+private)
+		all[i].leadsToHidden = strings.Contains(answer.html, hiddenTenant+"-")
 		if isDeadEnd(all[i], answer) {
 			continue
 		}

@@ -2,18 +2,19 @@ package console_test
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
-	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
@@ -25,62 +26,97 @@ func storyOf(s countersign.Subject) string {
 	return "?page=story&subject=" + url.QueryEscape(string(s))
 }
 
-func TestOnlyTheConsoleLosesRecordsByTheirSubjects(t *testing.T) {
-	m := newMarket(t)
-	db := oneTenant{store.Wrap(m.db), shownTenant} // it does not filter ListObservers
-	c := clientOf(t, db, superuser)
-	for _, subject := range m.subjects[private] {
-		assert.Equal(t, http.StatusNotFound, c.get(storyOf(subject)).status, subject)
-	}
-	for _, link := range []string{"", "?page=list&kind=partition", "?page=search&q=zork-private-source"} {
-		assert.NotContains(t, c.get(link).html, "zork-private-error", link)
-	}
-	assert.Contains(t, c.get("?page=list&kind=partition").html, "acme-private-error")
-
-	job := listAll(t, m.db, ops.Filter{Tenant: hiddenTenant, State: occurrence.Quarantined})[0]
-	_, err := ops.Show(t.Context(), db, job.Subject, ops.ShowOptions{})
+// tenantClient has all rights in the console of a tenant, whose owners begin with its name.
+func tenantClient(t *testing.T, db store.Backend, tenant string) client {
+	t.Helper()
+	handler, err := console.New(db, console.Options{
+		Authenticate: func(*http.Request) (console.Operator, error) { return superuser, nil },
+		Tenant:       func(*http.Request) string { return tenant },
+		ShowsOwner:   func(tenant, owner string) bool { return strings.HasPrefix(owner, tenant+"/") },
+		Timeout:      time.Minute,
+	})
 	require.NoError(t, err)
-	outcome, err := ops.DoAll(t.Context(), db, ops.Decision{Action: ops.Retry, Operator: "ann", Reason: "fixed"}, []ops.Item{job}, nil)
-	require.NoError(t, err)
-	assert.Equal(t, 1, outcome.Done)
+	return client{t: t, handler: handler, base: "http://shop.example/"}
 }
 
-// noJobs refuses to say where a job is.
-type noJobs struct{ store.Wrapper }
-
-func (noJobs) FindOccurrences(context.Context, occurrence.FindOccurrences) ([]occurrence.ReadOccurrence, error) {
-	return nil, fmt.Errorf("not for operators: %w", countersign.ErrRefused)
-}
-
-// noOwners refuses each owner with an error of the library's kind.
-type noOwners struct{ store.Wrapper }
-
-func (noOwners) LoadOwner(context.Context, durable.LoadOwner) (durable.Image, error) {
-	return durable.Image{}, fmt.Errorf("not for operators: %w", countersign.ErrRefused)
-}
-
-func TestStatusQuotesNoHiddenRecord(t *testing.T) {
+func TestTenantHasPagesOnlyForItsOwnRecords(t *testing.T) {
 	m := newMarket(t)
-	statusOf := func(db store.Backend) string {
-		status, err := ops.Status(t.Context(), db)
-		require.NoError(t, err)
-		overview, err := ops.ReadOverview(t.Context(), db)
-		require.NoError(t, err)
-		return fmt.Sprint(status, overview)
+	other := tenantClient(t, m.db, shownTenant)
+	own := tenantClient(t, m.db, hiddenTenant)
+	for class, subjects := range m.subjects {
+		for _, subject := range subjects {
+			assert.Equal(t, http.StatusNotFound, other.get(storyOf(subject)).status, subject)
+			isOwn := class == private && !strings.HasSuffix(string(subject), "-owner") // its owners lack the prefix
+			assert.Equal(t, isOwn, own.get(storyOf(subject)).status == http.StatusOK, subject)
+		}
 	}
-	for _, whole := range []store.Backend{m.db, noOwners{store.Wrap(m.db)}, noJobs{store.Wrap(m.db)}} {
-		assert.Contains(t, statusOf(whole), "zork-private-error", "%T hides no queue", whole)
+	for _, page := range []string{"processes", "storage", "named-limits", "erase-subject"} {
+		assert.Equal(t, http.StatusForbidden, own.get("?page="+page).status, page)
 	}
-	limited := store.Wrap(m.limited())
-	for _, db := range []store.Backend{limited, noOwners{limited}, noJobs{limited}} {
-		assert.NotContains(t, statusOf(db), "zork-private", "%T", db)
+	log := other.get("?page=audit").text()
+	assert.Contains(t, log, "acme-private-cancelled")
+	assert.Contains(t, log, "export")
+}
+
+func TestRequestWithoutATenantIsRefused(t *testing.T) {
+	assert.Equal(t, http.StatusForbidden, tenantClient(t, memory.New(), "").get("").status)
+
+	o := console.BasicAuth("secret")
+	o.ShowsOwner = func(string, string) bool { return false }
+	_, err := console.New(memory.New(), o)
+	require.ErrorIs(t, err, countersign.ErrMalformed)
+}
+
+// onlyAcme leaves the other tenants out of the queues.
+type onlyAcme struct{ store.Wrapper }
+
+func (w onlyAcme) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
+	all, err := w.Wrapper.ListQueues(ctx)
+	return slices.DeleteFunc(all, func(s countersign.Scope) bool { return s.Namespace != "acme" }), err
+}
+
+func TestWrapperThatHidesAQueueIsRefused(t *testing.T) {
+	db := memory.New()
+	enqueueFor(t, db, "acme")
+	c := newClient(t, onlyAcme{store.Wrap(db)}, "ann")
+	form := c.get("?page=bulk&action=cancel&kind=job&state=waiting")
+	require.Equal(t, http.StatusOK, form.status)
+
+	enqueueFor(t, db, "globex")
+	for _, refused := range []page{c.get(""), c.get("?page=audit"), form.submit("reason", "obsolete")} {
+		assert.Equal(t, http.StatusInternalServerError, refused.status)
+		assert.Contains(t, refused.text(), "Options.Tenant")
 	}
-	withProjection := noOwners{store.Wrap(oneTenant{store.Wrap(m.db), shownTenant})}
-	assert.Equal(t, http.StatusOK, clientOf(t, withProjection, superuser).get("").status)
+	assert.Len(t, listAll(t, db, ops.Filter{State: occurrence.Waiting}), 2)
+
+	_, err := console.New(onlyAcme{store.Wrap(db)}, console.BasicAuth("secret"))
+	require.ErrorIs(t, err, countersign.ErrMalformed)
+	assert.ErrorContains(t, err, "Options.Tenant")
+}
+
+// growing gets a new tenant after each listing of its queues.
+type growing struct {
+	store.Wrapper
+	grow func()
+}
+
+func (g growing) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
+	defer g.grow()
+	return g.Wrapper.ListQueues(ctx)
+}
+
+func TestNewQueueDoesNotLookHidden(t *testing.T) {
+	db := memory.New()
+	tenants := 0
+	c := newClient(t, growing{store.Wrap(db), func() {
+		tenants++
+		enqueueFor(t, db, strconv.Itoa(tenants))
+	}}, "ann")
+	assert.Equal(t, http.StatusOK, c.get("").status)
 }
 
 // erasing has unfinished erasures of both tenants, and of an owner of each.
-type erasing struct{ oneTenant }
+type erasing struct{ store.Wrapper }
 
 func (erasing) ListErasures(context.Context) ([]retention.Erasure, error) {
 	return []retention.Erasure{
@@ -89,21 +125,11 @@ func (erasing) ListErasures(context.Context) ([]retention.Erasure, error) {
 	}, nil
 }
 
-func TestStatusHasOnlyTheErasuresOfShownTenants(t *testing.T) {
-	db := memory.New()
-	enqueueFor(t, db, "zork/eu")
-	for _, owner := range []string{"acme/order-1", "zork/order-1"} {
-		event := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("1")}
-		_, err := db.CommitOwner(t.Context(), durable.Commit{Owner: owner, Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Append(event)})
-		require.NoError(t, err)
-	}
-	status, err := ops.Status(t.Context(), erasing{oneTenant{store.Wrap(db), "acme"}})
-	require.NoError(t, err)
-	var names []string
-	for _, b := range status {
-		names = append(names, b.Name)
-	}
-	assert.Equal(t, []string{"namespace/shop/acme", "owner/acme%2Forder-1"}, names)
+func TestOverviewHasOnlyTheErasuresOfItsTenant(t *testing.T) {
+	overview := tenantClient(t, erasing{store.Wrap(memory.New())}, "acme").get("")
+	assert.Contains(t, overview.text(), "namespace/shop/acme")
+	assert.Contains(t, overview.text(), "order-1")
+	assert.NotContains(t, overview.html, "zork")
 }
 
 func TestHiddenDefaultTenantHasNoLimitsToChange(t *testing.T) {
@@ -112,39 +138,19 @@ func TestHiddenDefaultTenantHasNoLimitsToChange(t *testing.T) {
 	require.NoError(t, err)
 	const link = "?page=limits&subject=trigger/default/default/invoice"
 	assert.Equal(t, http.StatusOK, clientOf(t, db, superuser).get(link).status)
-	assert.Equal(t, http.StatusNotFound, clientOf(t, oneTenant{store.Wrap(db), "acme"}, superuser).get(link).status)
+	assert.Equal(t, http.StatusNotFound, tenantClient(t, db, "acme").get(link).status)
 }
 
 func TestTenantResolvesOnlyItsOwnCalls(t *testing.T) {
 	m := newMarket(t)
 	calls := ops.Filter{Kind: countersign.DeliverySubject, State: "effect_indeterminate"}
 	require.Len(t, listAll(t, m.db, calls), 4)
-	require.Len(t, listAll(t, m.limited(), calls), 2)
-	clientOf(t, m.limited(), superuser).get("?page=list&kind=delivery").click("None happened").submit("reason", "asked the bank")
+	tenantClient(t, m.db, shownTenant).get("?page=list&kind=delivery").click("None happened").submit("reason", "asked the bank")
 	left := listAll(t, m.db, calls)
 	require.Len(t, left, 2)
 	for _, call := range left {
 		assert.Contains(t, call.Title, hiddenTenant)
 	}
-}
-
-func TestSkipAllLeavesAHiddenOwnersMessageWithoutAHiddenQueue(t *testing.T) {
-	db := memory.New()
-	payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("1")}
-	for _, owner := range []string{"acme/order-1", "globex/order-1"} {
-		effects := []durable.Intent{{ID: "ship", Kind: "mail", Payload: payload}}
-		_, err := db.CommitOwner(t.Context(), durable.Commit{Owner: owner, Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Append(payload), Effects: effects})
-		require.NoError(t, err)
-		claimed, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r"})
-		require.NoError(t, err)
-		_, err = db.SettleEffects(t.Context(), relay.SettleEffects{Lease: claimed[0].Lease, Failed: "ship", Error: "too large", Park: true})
-		require.NoError(t, err)
-	}
-	result := newClient(t, oneTenant{store.Wrap(db), "acme"}, "ann").get("?page=list&kind=effect").click("Skip all").submit("reason", "obsolete")
-	assert.Contains(t, result.text(), "that this console does not show")
-	left := listAll(t, db, ops.Filter{Kind: countersign.EffectSubject})
-	require.Len(t, left, 1)
-	assert.Contains(t, left[0].Subject, "globex")
 }
 
 func TestErasureTakesTheTenantsEffectOfAHiddenOwner(t *testing.T) {
@@ -166,52 +172,10 @@ func TestErasureTakesTheTenantsEffectOfAHiddenOwner(t *testing.T) {
 	require.NoError(t, err)
 	enqueueFor(t, db, hiddenTenant)
 
-	c := clientOf(t, oneTenant{store.Wrap(db), shownTenant}, superuser)
+	c := tenantClient(t, db, shownTenant)
 	for _, link := range []string{"?page=erase&id=customer-7", "?page=erase&id=customer-7&scan=yes"} {
 		assert.Contains(t, c.get(link).text(), "warehouse ship", link)
 	}
-}
-
-// countedListings counts the calls of ListQueues, and can let them fail.
-type countedListings struct {
-	store.Wrapper
-	calls int
-	err   error
-}
-
-func (c *countedListings) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
-	c.calls++
-	if c.err != nil {
-		return nil, c.err
-	}
-	return c.Wrapper.ListQueues(ctx)
-}
-
-func TestRequestListsTheQueuesOnce(t *testing.T) {
-	db := memory.New()
-	invoice := occurrence.Define[int]("invoice", occurrence.JobOptions{})
-	for n := range 50 { // several batches of a bulk action
-		_, err := invoice.Record(t.Context(), db, n, &occurrence.RecordOptions{Scope: queueOf(shownTenant), ID: strconv.Itoa(n)})
-		require.NoError(t, err)
-	}
-	enqueueFor(t, db, hiddenTenant)
-	counted := &countedListings{Wrapper: store.Wrap(oneTenant{store.Wrap(db), shownTenant})}
-	c := newClient(t, counted, "ann")
-	waiting := ops.Filter{Tenant: shownTenant, State: occurrence.Waiting}
-	preview := c.get("?page=bulk&action=cancel&kind=job&state=waiting")
-
-	counted.err = errors.New("the directory of tenants is down")
-	preview.submit("reason", "obsolete")
-	require.Len(t, listAll(t, db, waiting), 50, "a check that fails lets nothing pass")
-
-	counted.err = nil
-	counted.calls = 0
-	c.get(storyOf(listAll(t, db, waiting)[0].Subject))
-	assert.Equal(t, 1, counted.calls, "a timeline")
-	counted.calls = 0
-	preview.submit("reason", "obsolete")
-	assert.Equal(t, 1, counted.calls, "a bulk action")
-	assert.Empty(t, listAll(t, db, waiting))
 }
 
 func TestSuggestedErasureKeepsAnInvisibleCharacter(t *testing.T) {

@@ -141,6 +141,9 @@ type Options struct {
 	Timeout   time.Duration // of each request to the store; 0 is none
 	IdleGates bool          // also find the gates at which nothing waits, with a request for each
 	Workers   bool          // also find out which places no listed process handles
+
+	// Tenant leaves out the queues of other tenants, the gates and new_jobs. The other places are still those of all.
+	Tenant string
 }
 
 // A reader collects a report.
@@ -160,6 +163,11 @@ func Read(ctx context.Context, s Store, o Options) (Report, error) {
 	// The rows of new_jobs come before the jobs that they become.
 	reads := []func(context.Context) error{
 		r.readEffects, r.listQueues, r.readGates, r.readObservers, r.readNewJobs, r.readQueues, r.readWorkers, r.readErasures,
+	}
+	if o.Tenant != "" {
+		reads = []func(context.Context) error{
+			r.readEffects, r.listQueues, r.readObservers, r.readTenantQueues, r.readWorkers, r.readErasures,
+		}
 	}
 	for _, read := range reads {
 		if err := read(ctx); err != nil {

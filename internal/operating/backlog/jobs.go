@@ -35,6 +35,15 @@ func (r *reader) readQueues(ctx context.Context) error {
 	return nil
 }
 
+func (r *reader) readTenantQueues(ctx context.Context) error {
+	r.scopes = slices.DeleteFunc(slices.Clone(r.scopes), func(s countersign.Scope) bool { return s.Namespace != r.options.Tenant })
+	focus := make(map[countersign.Scope]bool, len(r.scopes))
+	for _, scope := range r.scopes {
+		focus[scope] = true
+	}
+	return r.readQueues(port.Mark(ctx, func(m *port.Marks) { m.Focus = focus }))
+}
+
 func (r *reader) readTriggers(ctx context.Context, scope countersign.Scope) error {
 	ctx, details := port.WithDetails(ctx)
 	triggers, err := ask(ctx, r, func(ctx context.Context) ([]occurrence.TriggerStatus, error) { return r.store.ReadQueue(ctx, scope) })

@@ -18,10 +18,6 @@ type DoubtReader interface {
 
 	// ReadDoubts returns the errors of the calls of some jobs, by the keys of the calls.
 	ReadDoubts(ctx context.Context, jobs []occurrence.ReadOccurrence) (map[string]string, error)
-
-	// ReadQueuesOfCalls returns the queues of the jobs that have made some calls, by the keys of the calls. It leaves
-	// out a call whose queue is gone. Its cost does not grow with the number of queues.
-	ReadQueuesOfCalls(ctx context.Context, calls []ack.Record) (map[string]countersign.Scope, error)
 }
 
 // IsFailedCall reports whether a record is of a job's call that certainly had no effect. It waits for nothing: its job decides whether

@@ -70,12 +70,12 @@ func doOne(ctx context.Context, v *record.View, d model.Decision, seen model.Ite
 	if err := locate(ctx, v, seen); err != nil {
 		return seen, err
 	}
-	isHidden, err := v.HidesFromConsole(ctx, seen.Subject)
+	err := v.RequireChangeable(ctx, seen.Subject)
+	if errors.Is(err, record.ErrUnknown) && !v.HasTenant() { // the outbox lists it, so "it has changed" would mislead
+		return seen, decision.NotOffered(d.Action, model.Item{Note: "It belongs to an owner that this console does not show."})
+	}
 	if err != nil {
 		return seen, err
-	}
-	if isHidden { // the outbox lists the messages of hidden owners, so "it has changed" would mislead
-		return seen, decision.NotOffered(d.Action, model.Item{Note: "It belongs to a tenant or an owner that this console does not show."})
 	}
 	now, err := readAgain(ctx, v, d.Action, seen)
 	switch {

@@ -169,11 +169,7 @@ func (t tally) addReasons(p backlog.Place) {
 
 // countEffects takes its numbers from the request that status makes.
 func countEffects(ctx context.Context, v *record.View, f model.Filter, t tally) error {
-	isLimited, err := v.IsLimited(ctx)
-	if err != nil {
-		return err
-	}
-	if isLimited || f.Tenant != "" {
+	if v.HasTenant() || f.Tenant != "" {
 		return countEffectsOfTenants(ctx, v, f, t)
 	}
 	ctx, details := port.WithDetails(ctx)
@@ -205,6 +201,9 @@ func countEffects(ctx context.Context, v *record.View, f model.Filter, t tally) 
 }
 
 func countPartitions(ctx context.Context, v *record.View, f model.Filter, t tally) error {
+	if v.HasTenant() { // the counts of a projection include the owners of all tenants
+		return countItems(countersign.PartitionSubject)(ctx, v, f, t)
+	}
 	ctx, details := port.WithDetails(ctx)
 	observers, err := list.FailingObservers(ctx, v, f)
 	t.begin("", record.StateQuarantined, record.StateRetrying)

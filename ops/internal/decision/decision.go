@@ -34,7 +34,7 @@ func Do(ctx context.Context, s record.Store, d model.Decision) (model.Item, erro
 	if err != nil {
 		return model.Item{}, err
 	}
-	if err := v.RequireShown(ctx, d.Subject); err != nil {
+	if err := v.RequireChangeable(ctx, d.Subject); err != nil {
 		return model.Item{}, err
 	}
 	if err := checkSeen(ctx, v, d); err != nil && !isRepeatedSignal(ctx, v, d) {

@@ -45,15 +45,10 @@ func (p *planner) findNamedSteps(ctx context.Context, reader inspect.ErasureRead
 		if p.query.Tenant != "" && p.query.Tenant != place.Scope.Namespace {
 			continue
 		}
-		p.NotePlace(place)
-		// The scan has read the steps of all tenants.
-		isHidden, err := p.HidesFromConsole(ctx, record.JobSubject(place.ID))
-		if err != nil {
-			return err
-		}
-		if isHidden {
+		if !p.ShowsTenant(place.Scope.Namespace) { // the scan has read the steps of all tenants
 			continue
 		}
+		p.NotePlace(place)
 		if err := p.addJobs(ctx, []occurrence.ReadOccurrence{place}); err != nil {
 			return err
 		}

@@ -113,13 +113,9 @@ func (p *planner) whySuspect(ctx context.Context, letters deadletter.Store, head
 }
 
 func (p *planner) suspectMessages(ctx context.Context, reader inspect.ErasureReader, scopes []countersign.Scope) (suspects []suspect, err error) {
-	isHidden := func(tenant string) bool {
-		isShown := func(scope countersign.Scope) bool { return scope.Namespace == tenant }
-		return p.hidesTenants && tenant != "" && !slices.ContainsFunc(scopes, isShown)
-	}
 	var mentioning []inspect.SentMessage
 	err = reader.ScanUnlinked(ctx, scopes, func(m inspect.UnlinkedMessage) {
-		if p.isWalked(m.Subject()) || isHidden(m.Origin.Tenant) || p.excludesTenant(m.Origin.Tenant) {
+		if p.isWalked(m.Subject()) || !p.ShowsEffect(m.Owner, m.Origin.Tenant) || p.excludesTenant(m.Origin.Tenant) {
 			return
 		}
 		if p.mentionsID(string(m.Payload)) {

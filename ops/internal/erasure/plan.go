@@ -47,8 +47,7 @@ type planner struct {
 	isSendingID      bool // and one of a tenant that the id names
 	hasNamespaceOfID bool // the id names a tenant that has jobs, schedules or events
 
-	hidesTenants bool // a wrapper of the store does
-	isUnscanned  bool // an erasure had to do without its scan
+	isUnscanned bool // an erasure had to do without its scan
 
 	mayHaveLostLinks bool // see [hasPrunedLinks]; only [planner.plan] sets it
 
@@ -160,6 +159,9 @@ func (p *planner) isFoundAfterErasure(n *node) bool {
 
 // newPlanner searches and walks.
 func newPlanner(ctx context.Context, s record.Store, q model.ErasureQuery, from start) (*planner, error) {
+	if err := s.CheckQueues(ctx); err != nil {
+		return nil, err
+	}
 	v, err := record.NewView(ctx, s)
 	if err != nil {
 		return nil, err
@@ -402,6 +404,9 @@ func (p *planner) plan(ctx context.Context) (plan model.ErasurePlan, err error) 
 		return model.ErasurePlan{}, err
 	}
 	plan.Warnings = p.warnings(toErase, plan.Records)
+	if p.HasTenant() {
+		plan.Warnings = append(plan.Warnings, warningOfOneTenant)
+	}
 	plan.LeftAlone, err = p.recordsOf(ctx, slices.Concat(toDecide[:min(len(toDecide), mostListed)], others))
 	if err != nil {
 		return model.ErasurePlan{}, err

@@ -90,6 +90,13 @@ func (p *planner) readNode(ctx context.Context, n *node) error {
 	if err != nil {
 		return err
 	}
+	isShown, err := p.Shows(ctx, n.subject)
+	if err != nil {
+		return err
+	}
+	if !isShown || (n.kind == countersign.OwnerSubject && !p.ShowsOwner(names[0])) {
+		return p.readHiddenNode(ctx, n, names)
+	}
 	switch n.kind {
 	case countersign.MessageSubject:
 		err = p.readMessageNode(ctx, n)
@@ -105,6 +112,20 @@ func (p *planner) readNode(ctx context.Context, n *node) error {
 	if record.IsGone(err) {
 		n.hasData = false
 		return nil
+	}
+	return err
+}
+
+// readHiddenNode leaves a record that the caller may not change without data, so that no plan has it. A request still
+// leads to the tenant's records that it has caused.
+func (p *planner) readHiddenNode(ctx context.Context, n *node, names []string) error {
+	if n.kind != countersign.MessageSubject {
+		return nil
+	}
+	answer, err := p.DB.ReadAnswer(ctx, names[0], names[1])
+	if answer != nil {
+		n.from = answer.At.Add(-record.RecordedWithin)
+		n.until = answer.At
 	}
 	return err
 }

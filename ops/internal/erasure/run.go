@@ -123,7 +123,10 @@ func (r *run) isDue(subject countersign.Subject) bool {
 
 // limitKeys returns those of the records that are due, and the id itself unless it can be a namesake's in another tenant.
 func (r *run) limitKeys() (keys []inspect.LimitKey) {
-	if len(r.start.chosen) == 0 && r.coversID() && !r.hidesTenants {
+	if r.HasTenant() {
+		return nil
+	}
+	if len(r.start.chosen) == 0 && r.coversID() {
 		keys = append(keys, inspect.LimitKey{Key: r.query.ID, IsName: true})
 	}
 	for _, n := range r.order {

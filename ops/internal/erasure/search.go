@@ -75,7 +75,7 @@ func (p *planner) addJobs(ctx context.Context, places []occurrence.ReadOccurrenc
 			return err
 		}
 		for _, place := range some {
-			if job, exists := jobs[place.ID]; exists && p.nodes[record.JobSubject(job.ID)] == nil {
+			if job, exists := jobs[place.ID]; exists && p.ShowsTenant(job.Scope.Namespace) && p.nodes[record.JobSubject(job.ID)] == nil {
 				p.NotePlace(place)
 				p.addJob(job)
 			}
@@ -110,10 +110,9 @@ func (p *planner) addSent(m inspect.SentMessage) *node {
 	return n
 }
 
-// addStatuses adds some messages of an owner, except those of tenants that a wrapper hides.
-func (p *planner) addStatuses(ctx context.Context, owner string, all ...relay.EffectStatus) error {
-	shown, err := record.KeepShown(ctx, p.View, all, func(e relay.EffectStatus) string { return e.Origin.Tenant })
-	for _, e := range shown {
+// addStatuses adds those of some messages of an owner that the caller may see.
+func (p *planner) addStatuses(owner string, all ...relay.EffectStatus) {
+	for _, e := range p.ShownEffects(owner, all) {
 		n := p.addSent(inspect.SentMessage{
 			Owner: owner, ID: e.Effect.ID, Origin: e.Origin, CommittedAt: e.RequestedAt, NotBefore: e.Effect.NotBefore,
 			IsPending: e.Receipt == nil, IsParked: !e.ParkedAt.IsZero(),
@@ -121,7 +120,6 @@ func (p *planner) addStatuses(ctx context.Context, owner string, all ...relay.Ef
 		n.from = e.RequestedAt
 		n.until = e.ReceivedAt
 	}
-	return err
 }
 
 // linkToCause puts a record below its cause, and below what that is named after. So retention can delete the cause's own record.
@@ -139,10 +137,6 @@ func (p *planner) linkToCause(n *node, cause countersign.Subject) {
 // findRoots adds the records that have the id, and after a scan also all that they may have caused.
 func (p *planner) findRoots(ctx context.Context) error {
 	scopes, err := p.Scopes(ctx)
-	if err != nil {
-		return err
-	}
-	p.hidesTenants, err = p.IsLimited(ctx)
 	if err != nil {
 		return err
 	}
@@ -215,7 +209,7 @@ func (p *planner) splitKey(subject countersign.Subject) (owner string, isSplit b
 	if kind != countersign.OwnerSubject {
 		return "", false
 	}
-	return names[0], (p.query.Tenant != "" || p.hidesTenants) && reserved.IsOwner(names[0])
+	return names[0], (p.query.Tenant != "" || p.HasTenant()) && reserved.IsOwner(names[0])
 }
 
 // addMessagesOf adds the first messages of a key.
@@ -225,7 +219,8 @@ func (p *planner) addMessagesOf(ctx context.Context, owner string) error {
 		return err
 	}
 	p.isPartial = p.isPartial || len(page) == pageSize
-	return p.addStatuses(ctx, owner, page...)
+	p.addStatuses(owner, page...)
+	return nil
 }
 
 // scan adds the records that have the id, and all that these and the known ones may have caused.
@@ -246,8 +241,8 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 	if err != nil {
 		return err
 	}
-	p.isSendingTenant = found.SendingTenants[p.query.Tenant] && !p.hidesTenants
-	p.isSendingID = found.SendingTenants[p.query.ID] && !p.hidesTenants
+	p.isSendingTenant = found.SendingTenants[p.query.Tenant] && !p.HasTenant()
+	p.isSendingID = found.SendingTenants[p.query.ID] && !p.HasTenant()
 	slices.Reverse(found.Jobs) // see roots
 	if err := p.addJobs(ctx, found.Jobs); err != nil {
 		return err
@@ -267,11 +262,10 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 			n.match = max(n.match, partMatch)
 		}
 	}
-	shown, err := record.KeepShown(ctx, p.View, found.Sent, func(m inspect.SentMessage) string { return m.Origin.Tenant })
-	if err != nil {
-		return err
-	}
-	for _, m := range shown {
+	for _, m := range found.Sent {
+		if !p.ShowsEffect(m.Owner, m.Origin.Tenant) {
+			continue
+		}
 		isHidden, err := p.hidesOwnerFromConsole(ctx, m)
 		if err != nil {
 			return err
@@ -294,16 +288,13 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 	return nil
 }
 
-// hidesOwnerFromConsole reports whether the console must leave out a message that a scan has found, because its owner
-// is hidden. A scan reads the messages of all owners, whatever the wrapper says about them.
-//
-// The caller has checked the message's tenant. A message of a shown tenant is that tenant's data, even if a shared
-// owner carries it, and an erasure that left it out would say "complete" and leave the payload.
+// hidesOwnerFromConsole reports whether the console must leave out a message that a scan has found, because a wrapper
+// hides its owner. A message with a tenant is that tenant's data, even if a shared owner carries it.
 func (p *planner) hidesOwnerFromConsole(ctx context.Context, m inspect.SentMessage) (bool, error) {
-	if m.Origin.Tenant != "" || reserved.IsOwner(m.Owner) {
+	if m.Origin.Tenant != "" {
 		return false, nil
 	}
-	return p.HidesFromConsole(ctx, m.Subject())
+	return p.WrapperHidesFromConsole(ctx, m.Owner)
 }
 
 // addEnded adds the jobs that an erasure has just ended, if they have run meanwhile.
@@ -419,7 +410,8 @@ func (p *planner) addEffect(ctx context.Context, owner, id string) error {
 	if err != nil {
 		return err
 	}
-	return p.addStatuses(ctx, owner, status)
+	p.addStatuses(owner, status)
+	return nil
 }
 
 // findBelowJob adds what the handler of a job has stored under the job's id, its compensation, its children and its calls in doubt.

@@ -159,7 +159,7 @@ func checkWholeStore(ctx context.Context, v *record.View, erased string) error {
 	if _, err := v.Letters(ctx); err != nil {
 		return err
 	}
-	isLimited, err := v.IsLimited(ctx)
+	err := v.CheckQueues(ctx)
 	switch {
 	case err != nil:
 		return err
@@ -167,8 +167,8 @@ func checkWholeStore(ctx context.Context, v *record.View, erased string) error {
 		return record.Unsupported(v.DB, "the erasure of "+erased)
 	case v.Port.IsTx():
 		return &countersign.MalformedError{Field: "store", Reason: "is a transaction, but the erasure of " + erased + " needs several: pass the store"}
-	case isLimited:
-		return &store.UnsupportedError{Capability: "the erasure of " + erased + " (a wrapper hides queues in which it can have caused jobs)"}
+	case v.HasTenant():
+		return &store.UnsupportedError{Capability: "the erasure of " + erased + " (it can have records outside of this console's tenant)"}
 	}
 	return nil
 }

@@ -38,7 +38,7 @@ func (p *planner) findNamespaceOfID(ctx context.Context, scopes []countersign.Sc
 	if !canScan {
 		return len(stores) > 0, nil
 	}
-	if p.query.Scan && !p.hidesTenants {
+	if p.query.Scan && !p.HasTenant() {
 		stores, err = reader.ListEventStoresWith(ctx, p.query.ID)
 	}
 	for i := 0; i < len(stores) && !isFound && err == nil; i++ {
@@ -58,7 +58,7 @@ func (p *planner) findWorkOfTenant(ctx context.Context) ([]model.ErasureRecord, 
 		scopes = []countersign.Scope{{EventStore: countersign.DefaultScope().EventStore, Namespace: p.query.ID}}
 	}
 	find := p.listWork
-	if _, canScan := p.Reader.(inspect.TenantReader); canScan && p.query.Scan && !p.hidesTenants {
+	if _, canScan := p.Reader.(inspect.TenantReader); canScan && p.query.Scan && !p.HasTenant() {
 		find = p.scanWork
 	}
 	rows, err := p.newJobsOfID(ctx)

@@ -217,3 +217,6 @@ func consequenceOfJob(n *node) string {
 	}
 	return "The flow ends for good with its children, and undoes nothing: what it has charged or reserved stays so. Its input, steps and signals are deleted."
 }
+
+const warningOfOneTenant = "This console erases only the records that it shows. Answers, dead letters, gates' calls and the keys of " +
+	"named limits have no tenant, so they stay. Ask an operator of all tenants to erase those."

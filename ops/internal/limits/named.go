@@ -24,7 +24,7 @@ func ReadNamed(ctx context.Context, s record.Store, subject countersign.Subject)
 	if subject != "" && !isLimit {
 		return nil, errNoLimitSubject
 	}
-	v, err := newNamedView(ctx, s)
+	v, err := newNamedView(ctx, s, subject)
 	if err != nil {
 		return nil, err
 	}
@@ -47,54 +47,47 @@ func ReadNamed(ctx context.Context, s record.Store, subject countersign.Subject)
 	return all, nil
 }
 
-// A namedView is one look at the named limits that an operator may see.
+// A namedView is one look at the named limits.
 type namedView struct {
 	*record.View
 	reader inspect.NamedLimitReader
 
-	tenants map[string][]string                 // the namespaces of the queues that are shown, by event store
-	changes map[countersign.Subject][]audit.Act // nil until they are read
+	hasQueue map[string]bool                     // by event store
+	changes  map[countersign.Subject][]audit.Act // nil until they are read
 }
 
-func newNamedView(ctx context.Context, s record.Store) (*namedView, error) {
+func newNamedView(ctx context.Context, s record.Store, subject countersign.Subject) (*namedView, error) {
+	if s.HasTenant() { // a limit holds for all tenants, and any of them can use any key
+		return nil, s.UnknownError(subject)
+	}
+	if err := s.CheckQueues(ctx); err != nil {
+		return nil, err
+	}
 	view, err := record.NewView(ctx, s)
 	if err != nil {
 		return nil, err
 	}
-	v := &namedView{View: view, tenants: map[string][]string{}}
+	v := &namedView{View: view, hasQueue: map[string]bool{}}
 	v.reader, _ = view.Reader.(inspect.NamedLimitReader)
 	if v.reader == nil {
 		return nil, record.Unsupported(s.DB, "named limits")
 	}
 	scopes, err := v.Scopes(ctx)
 	for _, scope := range scopes {
-		v.tenants[scope.EventStore] = append(v.tenants[scope.EventStore], scope.Namespace)
+		v.hasQueue[scope.EventStore] = true
 	}
 	return v, err
 }
 
 // eventStores has the default one even before its first job, so that its limits can be set beforehand.
-func (v *namedView) eventStores(ctx context.Context) ([]string, error) {
-	names := slices.Collect(maps.Keys(v.tenants))
-	if standard := countersign.DefaultScope().EventStore; v.tenants[standard] == nil {
-		isConfined, err := v.IsLimited(ctx)
-		if err != nil {
-			return nil, err
-		}
-		if !isConfined {
-			names = append(names, standard)
-		}
-	}
+func (v *namedView) eventStores() []string {
+	names := append(slices.Collect(maps.Keys(v.hasQueue)), countersign.DefaultScope().EventStore)
 	slices.Sort(names)
-	return names, nil
+	return slices.Compact(names)
 }
 
 func (v *namedView) list(ctx context.Context) (all []inspect.NamedLimit, err error) {
-	eventStores, err := v.eventStores(ctx)
-	if err != nil {
-		return nil, err
-	}
-	for _, eventStore := range eventStores {
+	for _, eventStore := range v.eventStores() {
 		some, err := v.reader.ReadNamedLimits(ctx, eventStore)
 		if err != nil {
 			return nil, err
@@ -104,7 +97,7 @@ func (v *namedView) list(ctx context.Context) (all []inspect.NamedLimit, err err
 	return all, nil
 }
 
-// find returns the limit of an address. A key that the operator may not see is unknown.
+// find returns the limit of an address.
 func (v *namedView) find(ctx context.Context, a inspect.LimitAddress) (inspect.NamedLimit, error) {
 	if a.Key != "" {
 		if err := countersign.CheckIdentity("key", a.Key); err != nil {
@@ -114,20 +107,13 @@ func (v *namedView) find(ctx context.Context, a inspect.LimitAddress) (inspect.N
 	if err := countersign.CheckIdentity("event store", a.EventStore); err != nil {
 		return inspect.NamedLimit{}, err
 	}
-	isConfined, err := v.IsLimited(ctx)
-	if err != nil {
-		return inspect.NamedLimit{}, err
-	}
-	if isConfined && v.tenants[a.EventStore] == nil {
-		return inspect.NamedLimit{}, v.UnknownError(a.Subject())
-	}
 	all, err := v.reader.ReadNamedLimits(ctx, a.EventStore)
 	if err != nil {
 		return inspect.NamedLimit{}, err
 	}
 	i := slices.IndexFunc(all, func(l inspect.NamedLimit) bool { return l.Name == a.Name })
 	switch {
-	case i < 0, a.HasKey && isConfined && !slices.Contains(v.tenants[a.EventStore], a.Key):
+	case i < 0:
 		return inspect.NamedLimit{}, v.UnknownError(a.Subject())
 	case a.HasKey && !all[i].Code.PerKey:
 		return inspect.NamedLimit{}, &countersign.MalformedError{Field: "limit", Reason: "is not per key, so it has no keys"}
@@ -166,16 +152,10 @@ func (v *namedView) describe(ctx context.Context, limit inspect.NamedLimit, a in
 }
 
 func (v *namedView) readKeys(ctx context.Context, limit inspect.NamedLimit, a inspect.LimitAddress) (keys []inspect.LimitKeyUse, isCut bool, err error) {
-	isConfined, err := v.IsLimited(ctx)
-	switch {
-	case err != nil:
-	case a.HasKey || !limit.Code.PerKey:
-		keys, err = v.reader.ReadLimitKeys(ctx, limit, []string{a.Key})
-	case isConfined:
-		keys, err = v.reader.ReadLimitKeys(ctx, limit, v.tenants[limit.EventStore])
-	default:
+	if limit.Code.PerKey && !a.HasKey {
 		return v.reader.SampleLimitKeys(ctx, limit)
 	}
+	keys, err = v.reader.ReadLimitKeys(ctx, limit, []string{a.Key})
 	return keys, false, err
 }
 

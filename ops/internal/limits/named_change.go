@@ -15,10 +15,7 @@ import (
 
 const maxNamedConcurrency = 10_000 // as in occurrence.LimitOptions
 
-var (
-	errSharedLimit = &countersign.MalformedError{Field: "limit", Reason: "also holds for tenants that you can't see, so you can't change it"}
-	errPausedKeys  = &countersign.MalformedError{Field: "limit", Reason: "is paused only key by key: name the key"}
-)
+var errPausedKeys = &countersign.MalformedError{Field: "limit", Reason: "is paused only key by key: name the key"}
 
 // A namedChange is a change of a named limit, or of one of its keys.
 type namedChange struct {
@@ -37,7 +34,7 @@ func applyNamed(ctx context.Context, c model.LimitsChange, s record.Store, addre
 	if err := values.Check(); err != nil {
 		return model.ChangedLimits{}, err
 	}
-	v, err := newNamedView(ctx, s)
+	v, err := newNamedView(ctx, s, address.Subject())
 	if err != nil {
 		return model.ChangedLimits{}, err
 	}
@@ -63,19 +60,12 @@ func applyNamed(ctx context.Context, c model.LimitsChange, s record.Store, addre
 	return change.plan.result(), nil
 }
 
-// try checks that the operator may make the change, and plans it without a lock.
+// try plans the change without a lock.
 func (c *namedChange) try(ctx context.Context) error {
 	v := c.view
 	limit, err := v.find(ctx, c.address)
 	if err != nil {
 		return err
-	}
-	isConfined, err := v.IsLimited(ctx)
-	if err != nil {
-		return err
-	}
-	if isConfined && !c.address.HasKey {
-		return errSharedLimit
 	}
 	if v.changes, err = recentLimitChanges(ctx, v.View); err != nil {
 		return err

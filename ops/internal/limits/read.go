@@ -25,9 +25,10 @@ func Read(ctx context.Context, s record.Store, f model.Filter) ([]model.KindLimi
 	if err != nil {
 		return nil, err
 	}
-	// The default tenant has limits even if its queue is not listed.
-	if err := v.RequireShown(ctx, f.Trigger); err != nil {
-		return nil, err
+	if f.Trigger != "" {
+		if err := v.RequireShown(ctx, f.Trigger); err != nil {
+			return nil, err
+		}
 	}
 	scopes, trigger, err := list.QueuesOf(ctx, v, model.Filter{Name: f.Name, Tenant: f.Tenant, Trigger: f.Trigger})
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
@@ -18,12 +19,52 @@ const placeOfNewJobs = "delivery/new_jobs"
 
 func deliveryParts(_ context.Context, v *record.View, f model.Filter) (all []part, err error) {
 	hasRows := (f.Name == "" || f.Name == deadletter.NewJobs) && v.Port != nil
+	if v.HasTenant() && f.Tenant == v.Console.Tenant { // then the calls of jobs have it too
+		f.Tenant = ""
+	}
 	if f.Tenant != "" { // only the rows of new_jobs have one
 		if hasRows && (f.State == "" || f.State == record.StateWaiting || f.State == record.StateDeadLetter) {
 			all = append(all, newJobs(v, f))
 		}
 		return all, nil
 	}
+	if v.HasTenant() {
+		return tenantDeliveryParts(v, f, hasRows), nil
+	}
+	all = evidenceParts(v, f)
+	if f.State == "" || f.State == record.StateWaiting || f.State == record.StateFailing {
+		all = append(all, failingMessages(v, f))
+	}
+	if f.State == "" || f.State == record.StateRefused {
+		all = append(all, refusedDeliveries(v, f))
+	}
+	if hasRows && (f.State == "" || f.State == record.StateWaiting) {
+		all = append(all, newJobs(v, f))
+	}
+	if f.State == record.StateDeadLetter {
+		all = append(all, deadLetters(v, f))
+	}
+	if f.State == record.StateReplaying {
+		all = append(all, markedLetters(v, f))
+	}
+	return all, nil
+}
+
+// tenantDeliveryParts reads only the deliveries that can have a tenant: the calls of jobs, and the rows of new_jobs.
+func tenantDeliveryParts(v *record.View, f model.Filter, hasRows bool) (all []part) {
+	calls := f
+	calls.Name = record.GateOf(jobstep.CallPrefix)
+	if f.Name == "" || f.Name == calls.Name {
+		all = evidenceParts(v, calls)
+	}
+	if hasRows && (f.State == "" || f.State == record.StateWaiting || f.State == record.StateDeadLetter) {
+		all = append(all, newJobs(v, f))
+	}
+	return all
+}
+
+// evidenceParts lists the records of the ledger.
+func evidenceParts(v *record.View, f model.Filter) (all []part) {
 	for _, state := range []ack.State{ack.EffectIndeterminate, ack.TerminalFailure, ack.EffectConfirmed} {
 		switch {
 		case f.State == "" && state == ack.TerminalFailure:
@@ -41,22 +82,7 @@ func deliveryParts(_ context.Context, v *record.View, f model.Filter) (all []par
 	if f.State == record.StateWaiting || f.State == record.StateRunning {
 		all = append(all, deliveriesIn(v, f, ack.EffectConfirmed, waitingFilters[string(f.State)]))
 	}
-	if f.State == "" || f.State == record.StateWaiting || f.State == record.StateFailing {
-		all = append(all, failingMessages(v, f))
-	}
-	if f.State == "" || f.State == record.StateRefused {
-		all = append(all, refusedDeliveries(v, f))
-	}
-	if hasRows && (f.State == "" || f.State == record.StateWaiting) {
-		all = append(all, newJobs(v, f))
-	}
-	if f.State == record.StateDeadLetter {
-		all = append(all, deadLetters(v, f))
-	}
-	if f.State == record.StateReplaying {
-		all = append(all, markedLetters(v, f))
-	}
-	return all, nil
+	return all
 }
 
 // startOfGate returns the cursor with which a list in the order of the keys goes on. It begins at the gate of the filter.
@@ -82,11 +108,7 @@ func listEvidence(ctx context.Context, v *record.View, f model.Filter, req ack.L
 		return nil, "", err
 	}
 	records := slices.DeleteFunc(page.Records, func(r ack.Record) bool { return !isListed(r) })
-	isHidden, err := v.HiddenCalls(ctx, records)
-	if err != nil {
-		return nil, "", err
-	}
-	items, err := v.DeliveryItems(ctx, slices.DeleteFunc(records, func(r ack.Record) bool { return isHidden[r.Key] }))
+	items, err := v.DeliveryItems(ctx, records)
 	return keepMatching(f, items), page.Next, err
 }
 

@@ -20,8 +20,7 @@ func effectParts(_ context.Context, v *record.View, f model.Filter) ([]part, err
 			if items, err = v.EffectItems(ctx, effects); err != nil {
 				return nil, "", err
 			}
-			items, err = v.ShownItems(ctx, keepMatching(f, items))
-			return items, next, err
+			return keepMatching(f, items), next, nil
 		}}}, nil
 	}
 	return []part{{countersign.EffectSubject, func(ctx context.Context, after string, limit int) (items []model.Item, next string, err error) {
@@ -32,7 +31,6 @@ func effectParts(_ context.Context, v *record.View, f model.Filter) ([]part, err
 		for _, p := range page.Parked {
 			items = append(items, record.EffectItem(p.Owner, relay.EffectStatus{Effect: p.Effect, Error: p.Error, ParkedAt: p.ParkedAt, Origin: p.Origin}))
 		}
-		items, err = v.ShownItems(ctx, keepMatching(f, items))
-		return items, page.Next, err
+		return keepMatching(f, items), page.Next, nil
 	}}}, nil
 }

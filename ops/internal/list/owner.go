@@ -12,12 +12,12 @@ import (
 )
 
 // ownerParts has the subject of the last owner as its cursor. No owner needs attention, so a list of all kinds has none.
-func ownerParts(ctx context.Context, v *record.View, f model.Filter) ([]part, error) {
+func ownerParts(_ context.Context, v *record.View, f model.Filter) ([]part, error) {
 	if f.Kind == "" || f.Tenant != "" || !matchesTime(f, time.Time{}) { // an owner has neither a tenant nor a time
 		return nil, nil
 	}
-	if isLimited, err := v.IsLimited(ctx); err != nil || isLimited { // any owner can belong to a hidden tenant
-		return nil, err
+	if v.HasTenant() && v.Console.ShowsOwner == nil {
+		return nil, nil
 	}
 	owners := part{countersign.OwnerSubject, func(ctx context.Context, after string, limit int) (items []model.Item, next string, err error) {
 		req := inspect.ListOwners{Prefix: f.Name, Limit: limit}
@@ -40,7 +40,7 @@ func ownerParts(ctx context.Context, v *record.View, f model.Filter) ([]part, er
 	return []part{owners.onlyIn(string(f.State))}, nil
 }
 
-// listShownOwners returns the first owners that no wrapper hides. It reads on until the page is full, because the
+// listShownOwners returns the first owners that the view shows. It reads on until the page is full, because the
 // cursor of a shorter page would give away the id of a hidden owner.
 func listShownOwners(ctx context.Context, v *record.View, req inspect.ListOwners) (items []model.Item, _ error) {
 	wanted := req.Limit
@@ -50,7 +50,11 @@ func listShownOwners(ctx context.Context, v *record.View, req inspect.ListOwners
 			return nil, err
 		}
 		for _, head := range heads {
-			isHidden, err := v.HidesOwner(ctx, head.Owner)
+			req.After = head.Owner
+			if !v.ShowsOwner(head.Owner) {
+				continue
+			}
+			isHidden, err := v.WrapperHidesOwner(ctx, head.Owner)
 			if err != nil {
 				return nil, err
 			}
@@ -60,7 +64,6 @@ func listShownOwners(ctx context.Context, v *record.View, req inspect.ListOwners
 			if len(items) == wanted {
 				return items, nil
 			}
-			req.After = head.Owner
 		}
 		if len(heads) < req.Limit {
 			return items, nil

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
+	"github.com/countersign/countersign/projection"
 )
 
 func compareObservers(a, b eventlog.ObserverKey) int {
@@ -42,13 +43,11 @@ func partitionParts(_ context.Context, v *record.View, f model.Filter) ([]part, 
 				}
 				read++
 				if read == limit {
-					items, err = v.ConsoleItems(ctx, items)
-					return items, string(i.Subject), err
+					return items, string(i.Subject), nil
 				}
 			}
 		}
-		items, err = v.ConsoleItems(ctx, items)
-		return items, next, err
+		return items, next, nil
 	}}}, nil
 }
 
@@ -61,11 +60,7 @@ func FailingObservers(ctx context.Context, v *record.View, f model.Filter) ([]ev
 		if !hasSome || !MatchesName(f, countersign.PartitionSubject, o.Key.Name, record.TenantOf(o.Key)) {
 			continue
 		}
-		isHidden, err := v.HidesFromConsole(ctx, record.PartitionSubject(o.Key, ""))
-		if err != nil {
-			return nil, err
-		}
-		if !isHidden {
+		if projection.IsKey(o.Key) || v.ShowsTenant(record.TenantOf(o.Key)) {
 			failing = append(failing, o)
 		}
 	}

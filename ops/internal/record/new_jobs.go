@@ -57,24 +57,19 @@ func (v *View) NewJobs(ctx context.Context, isScan bool) (*NewJobs, error) {
 	if err != nil {
 		return nil, err
 	}
-	rows, err = v.shownRows(ctx, rows)
-	if err != nil {
-		return nil, err
-	}
+	rows = v.shownRows(rows)
 	v.newJobs = &NewJobs{Rows: rows, IsCut: isCut}
 	return v.newJobs, nil
 }
 
-func (v *View) shownRows(ctx context.Context, rows []inspect.NewJob) ([]inspect.NewJob, error) {
-	return KeepShown(ctx, v, rows, func(row inspect.NewJob) string { return row.Scope.Namespace })
+// shownRows reuses the slice.
+func (v *View) shownRows(rows []inspect.NewJob) []inspect.NewJob {
+	return slices.DeleteFunc(rows, func(row inspect.NewJob) bool { return !v.ShowsTenant(row.Scope.Namespace) })
 }
 
 // NewJobItems returns the items of those rows that the view may show.
 func (v *View) NewJobItems(ctx context.Context, rows []inspect.NewJob) (items []model.Item, err error) {
-	rows, err = v.shownRows(ctx, rows)
-	if err != nil {
-		return nil, err
-	}
+	rows = v.shownRows(rows)
 	for some := range slices.Chunk(rows, MostOfOneRead) {
 		var refused []string
 		for _, row := range some {
@@ -125,15 +120,11 @@ func (v *View) readNewJobs(ctx context.Context, keys []string) (map[string]inspe
 
 // readNewJobDelivery is [View.ReadDelivery] for a row.
 func (v *View) readNewJobDelivery(ctx context.Context, row inspect.NewJob) (Delivery, error) {
-	isHidden, err := v.Hides(ctx, row.Scope.Namespace)
-	if err != nil {
-		return Delivery{}, err
-	}
 	letters, err := v.ReviewLetters(ctx, row.Key)
 	if err != nil {
 		return Delivery{}, err
 	}
-	if isHidden || (row.IsRefused && len(letters[row.Key]) == 0) {
+	if !v.ShowsTenant(row.Scope.Namespace) || (row.IsRefused && len(letters[row.Key]) == 0) {
 		return Delivery{}, v.UnknownError(row.Subject())
 	}
 	return Delivery{Item: newJobItem(row, letters[row.Key]), Letters: letters[row.Key], NewJob: row}, nil

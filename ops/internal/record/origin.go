@@ -2,6 +2,7 @@ package record
 
 import (
 	"context"
+	"slices"
 
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
@@ -14,7 +15,7 @@ type outboxReader struct {
 	isReached bool
 }
 
-// FindSent returns the outbox messages that have a cause, except those of hidden tenants. It takes its reads from WorkLeft.
+// FindSent returns the outbox messages that have a cause, if the caller may see them. It takes its reads from WorkLeft.
 // canFind is false if the store has no such search.
 func (v *View) FindSent(ctx context.Context, req inspect.FindSent) (sent inspect.Sent, canFind bool, err error) {
 	if !v.outbox.isReached {
@@ -35,6 +36,6 @@ func (v *View) FindSent(ctx context.Context, req inspect.FindSent) (sent inspect
 		return sent, true, err
 	}
 	v.WorkLeft -= sent.Work
-	sent.Effects, err = KeepShown(ctx, v, sent.Effects, func(e inspect.SentEffect) string { return e.Tenant })
-	return sent, true, err
+	sent.Effects = slices.DeleteFunc(sent.Effects, func(e inspect.SentEffect) bool { return !v.ShowsEffect(e.Owner, e.Tenant) })
+	return sent, true, nil
 }

@@ -26,6 +26,9 @@ func (v *View) Read(ctx context.Context, s countersign.Subject) (model.Item, err
 	if err != nil {
 		return model.Item{}, err
 	}
+	if err := v.RequireShown(ctx, s); err != nil {
+		return model.Item{}, err
+	}
 	switch kind {
 	case countersign.JobSubject:
 		return v.readJob(ctx, names[0])

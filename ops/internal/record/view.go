@@ -9,7 +9,6 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/ops/internal/tenancy"
 	"github.com/countersign/countersign/store"
 )
 
@@ -35,7 +34,7 @@ type Store struct {
 	ChangedError func(countersign.Subject) error // its result matches [ErrChanged]
 	ReplayError  func(s countersign.Subject, why string) error
 
-	Console *tenancy.Request // nil unless the console is the caller
+	Console *Console // nil unless the console is the caller
 }
 
 // Within returns the store as one of its transactions has it.
@@ -63,9 +62,10 @@ type View struct {
 	WorkLeft int // see [View.FindCaused]
 	IsScan   bool
 
-	outbox  outboxReader   // see [View.FindSent]
-	newJobs *NewJobs       // nil until they are read
-	tenants *tenancy.Limit // nil until it is read
+	outbox  outboxReader // see [View.FindSent]
+	newJobs *NewJobs     // nil until they are read
+
+	shown map[countersign.Subject]bool // the answers of [View.Shows]
 
 	Ledger            inspect.Port // see [View.Letters]
 	hasAskedForLedger bool
@@ -102,20 +102,22 @@ func (v *View) ViewWithin(ctx context.Context, tx store.Backend) (*View, error) 
 	return inTx, nil
 }
 
-// Scopes returns all queues. It asks the store itself, so that a wrapper can hide some.
-func (v *View) Scopes(ctx context.Context) (_ []countersign.Scope, err error) {
-	// The views of a request to the console share one list. A survey needs its own, because listing begins its batches.
-	if v.queues == nil && v.Console != nil && port.MarksOf(ctx).Survey == nil {
-		limit, err := v.readTenantLimit(ctx)
-		if err != nil {
-			return nil, err
+// Scopes returns the queues that the caller may see.
+func (v *View) Scopes(ctx context.Context) ([]countersign.Scope, error) {
+	if v.queues != nil {
+		return v.queues, nil
+	}
+	all, err := v.DB.ListQueues(ctx)
+	if err != nil {
+		return nil, err
+	}
+	v.queues = make([]countersign.Scope, 0, len(all))
+	for _, scope := range all {
+		if v.ShowsTenant(scope.Namespace) {
+			v.queues = append(v.queues, scope)
 		}
-		v.queues = limit.Shown
 	}
-	if v.queues == nil {
-		v.queues, err = v.DB.ListQueues(ctx)
-	}
-	return v.queues, err
+	return v.queues, nil
 }
 
 // SetDepth decides how far the searches of the view go. A scan misses nothing, so it has no bound.
@@ -146,9 +148,9 @@ func (v *View) NotePlace(place occurrence.ReadOccurrence) { v.places[place.ID] =
 // PlaceOf returns the zero value for a job that the view has not met.
 func (v *View) PlaceOf(id string) occurrence.ReadOccurrence { return v.places[id] }
 
-// FindJob returns the request that reads a job, or nil if no job has this id.
+// FindJob returns the request that reads a job, or nil if the caller may see no job with this id.
 func (v *View) FindJob(ctx context.Context, id string) (*occurrence.ReadOccurrence, error) {
-	if place, known := v.places[id]; known {
+	if place, known := v.places[id]; known && v.ShowsTenant(place.Scope.Namespace) {
 		return &place, nil
 	}
 	req := occurrence.FindOccurrences{ID: id}
@@ -156,7 +158,7 @@ func (v *View) FindJob(ctx context.Context, id string) (*occurrence.ReadOccurren
 		return nil, nil
 	}
 	found, err := v.DB.FindOccurrences(ctx, req)
-	if err != nil || len(found) == 0 {
+	if err != nil || len(found) == 0 || !v.ShowsTenant(found[0].Scope.Namespace) {
 		return nil, err
 	}
 	v.places[id] = found[0]

@@ -58,19 +58,16 @@ func Scan(ctx context.Context, s record.Store, id string) ([]model.Item, error) 
 		if err != nil {
 			return nil, err
 		}
-		isHidden, err := v.Hides(ctx, i.Tenant)
-		if err != nil {
-			return nil, err
-		}
-		if !isHidden {
-			all = append(all, i)
-		}
+		all = append(all, i)
 	}
 	rows, err := scanNewJobs(ctx, v, id, isFound)
 	return append(all, rows...), err
 }
 
 func find(ctx context.Context, v *record.View, id string) ([]model.Item, error) {
+	if err := v.CheckQueues(ctx); err != nil {
+		return nil, err
+	}
 	rows, err := findNewJobs(ctx, v, id) // before the jobs that they become
 	if err != nil {
 		return nil, err
@@ -92,7 +89,7 @@ func find(ctx context.Context, v *record.View, id string) ([]model.Item, error) 
 	for _, i := range all {
 		isFound[i.Subject] = true
 	}
-	return append(all, slices.DeleteFunc(rows, func(i model.Item) bool { return isFound[i.Subject] })...), nil
+	return v.ShownItems(ctx, append(all, slices.DeleteFunc(rows, func(i model.Item) bool { return isFound[i.Subject] })...))
 }
 
 func findTriggersAndJobs(ctx context.Context, v *record.View, id string) ([]model.Item, error) {

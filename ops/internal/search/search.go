@@ -66,9 +66,6 @@ func (s *search) addAll(ctx context.Context, text string, o Options) error {
 	if err != nil {
 		return err
 	}
-	if whole, err = s.ConsoleItems(ctx, whole); err != nil {
-		return err
-	}
 	var note string
 	if len(whole) == 0 && !isSubject { // similar records don't end the search: "order-471" must not hide the key "order-47"
 		if whole, note, err = findByToken(ctx, s.View, text, o); err != nil {
@@ -141,13 +138,8 @@ func (s *search) addSubject(ctx context.Context, kind string, names []string) er
 	i, err := s.Read(ctx, countersign.NewSubject(kind, names...))
 	switch {
 	case err == nil && i.State != record.StateNotAnswered:
-		shown, err := s.ShownItems(ctx, []model.Item{i})
-		if err != nil {
-			return err
-		}
-		shown, err = s.ConsoleItems(ctx, shown)
-		s.addMatches(shown)
-		return err
+		s.addMatches([]model.Item{i})
+		return nil
 	case err != nil && !record.IsGone(err):
 		return err
 	case len(names) > 1 || countersign.CheckIdentity("id", names[0]) != nil:
@@ -175,7 +167,7 @@ func (s *search) addBeginning(ctx context.Context, kind, prefix string) error {
 		byKind[countersign.MessageSubject] = append(byKind[countersign.MessageSubject], record.MessageItem(a))
 	}
 	for _, head := range found.Owners {
-		isHidden, err := s.HidesOwner(ctx, head.Owner)
+		isHidden, err := s.WrapperHidesOwner(ctx, head.Owner)
 		if err != nil {
 			return err
 		}
@@ -205,13 +197,11 @@ func (s *search) addBeginning(ctx context.Context, kind, prefix string) error {
 		if kind != "" && kind != k {
 			continue
 		}
-		shown, err := s.ConsoleItems(ctx, byKind[k])
+		shown, err := s.ShownItems(ctx, byKind[k])
 		if err != nil {
 			return err
 		}
 		s.addSome(shown)
-		// The read has ended at its limit, so own records can follow the hidden ones.
-		s.found.HasMore = s.found.HasMore || len(byKind[k]) > mostOfKind
 	}
 	return nil
 }

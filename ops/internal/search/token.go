@@ -145,7 +145,7 @@ func searchLedger(ctx context.Context, v *record.View, req inspect.FindToken) ([
 	return finder.FindDeliveryByToken(ctx, req)
 }
 
-// readMatches reads the first records of a search through the user's store, which may hide some. A call comes after its job.
+// readMatches reads the first records of a search that the caller may see. A call comes after its job.
 func readMatches(ctx context.Context, v *record.View, subjects []countersign.Subject) (items []model.Item, err error) {
 	var wanted []model.Item
 	for _, s := range subjects[:min(len(subjects), mostOfKind)] {
@@ -163,12 +163,6 @@ func readMatches(ctx context.Context, v *record.View, subjects []countersign.Sub
 			return nil, err
 		}
 		items = append(items, i)
-	}
-	if items, err = v.ShownItems(ctx, items); err != nil {
-		return nil, err
-	}
-	if items, err = v.ConsoleItems(ctx, items); err != nil {
-		return nil, err
 	}
 	return items, v.NameJobsOfCalls(ctx, items)
 }

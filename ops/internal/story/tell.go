@@ -28,10 +28,8 @@ func (t *teller) tell(ctx context.Context, s countersign.Subject) (relatives, er
 	if err != nil {
 		return relatives{}, err
 	}
-	if kind != countersign.EffectSubject { // tellEffect has a stricter check, for every caller
-		if err := t.RequireShown(ctx, s); err != nil {
-			return relatives{}, err
-		}
+	if err := t.RequireShown(ctx, s); err != nil {
+		return relatives{}, err
 	}
 	switch kind {
 	case countersign.MessageSubject:

@@ -15,14 +15,6 @@ func (t *teller) tellHistory(ctx context.Context, owner durable.Head, requesters
 	if !t.payloads || owner.Erased || owner.Position == 0 {
 		return nil
 	}
-	isLimited, err := t.IsLimited(ctx)
-	if err != nil {
-		return err
-	}
-	if isLimited {
-		t.unknown("The owner's events are not shown, because they can belong to another tenant.")
-		return nil
-	}
 	records, err := t.readLatestRecords(ctx, owner)
 	if err != nil || len(records) == 0 {
 		return err

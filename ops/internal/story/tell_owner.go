@@ -26,9 +26,9 @@ func (t *teller) tellEffect(ctx context.Context, owner, id string) (relatives, e
 	if err != nil {
 		return relatives{}, err
 	}
-	isHidden, err := t.Hides(ctx, e.Origin.Tenant)
-	if err == nil && !isHidden && !reserved.IsOwner(owner) {
-		isHidden, err = t.HidesOwner(ctx, owner)
+	isHidden := !t.ShowsEffect(owner, e.Origin.Tenant)
+	if !isHidden && !reserved.IsOwner(owner) {
+		isHidden, err = t.WrapperHidesOwner(ctx, owner)
 	}
 	if err != nil {
 		return relatives{}, err
@@ -82,7 +82,7 @@ func (t *teller) addEffect(owner string, e relay.EffectStatus, requester string)
 
 // tellRequester tells which message has moved an owner to a position, and returns its id.
 func (t *teller) tellRequester(ctx context.Context, owner string, position uint64) (string, error) {
-	if reserved.IsOwner(owner) { // it has no inbox
+	if reserved.IsOwner(owner) || !t.ShowsOwner(owner) { // the first has no inbox
 		return "", nil
 	}
 	var id string
@@ -184,9 +184,9 @@ func (t *teller) tellBlocker(ctx context.Context, owner string, e durable.Effect
 		if !holdsUpOthers(p) {
 			continue
 		}
-		if isHidden, err := t.Hides(ctx, p.Origin.Tenant); err != nil || isHidden {
-			t.unknown("An outbox message waits behind one of another tenant, because their order is kept.")
-			return err
+		if !t.ShowsEffect(owner, p.Origin.Tenant) {
+			t.unknown("An outbox message waits behind one that this console does not show, because their order is kept.")
+			return nil
 		}
 		items, err := t.EffectItems(ctx, []inspect.Effect{{Owner: owner, EffectStatus: p}})
 		if err != nil {
@@ -259,7 +259,7 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 	return err
 }
 
-// effectsOf returns the effects of an owner, except those of hidden tenants. If there are too many, it returns those with the first
+// effectsOf returns the effects of an owner that the caller may see. If there are too many, it returns those with the first
 // ids, and the first that are pending. The tellers of a collector share one read.
 func (t *teller) effectsOf(ctx context.Context, owner string) (all []relay.EffectStatus, isAll bool, err error) {
 	f := t.factsOf(record.OwnerSubject(owner))
@@ -282,8 +282,8 @@ func (t *teller) effectsOf(ctx context.Context, owner string) (all []relay.Effec
 		}
 	}
 	f.hasAllEffects = isAll
-	f.effects, err = record.KeepShown(ctx, t.View, all, func(e relay.EffectStatus) string { return e.Origin.Tenant })
-	return f.effects, isAll, err
+	f.effects = t.ShownEffects(owner, all)
+	return f.effects, isAll, nil
 }
 
 // addUnsent adds the items of effects that were not published. If there are too many, it adds those in the worst state.

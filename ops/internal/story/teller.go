@@ -64,7 +64,10 @@ func (t *teller) readStory(ctx context.Context, subject countersign.Subject) (mo
 	if err := t.openJobs(ctx, &allowance{}); err != nil {
 		return model.Story{}, err
 	}
-	err = t.tellActs(ctx)
+	if err := t.tellActs(ctx); err != nil {
+		return model.Story{}, err
+	}
+	err = t.dropHidden(ctx)
 	return t.story, err
 }
 
@@ -183,8 +186,8 @@ func (t *teller) tellCauses(ctx context.Context, of, cause countersign.Subject) 
 	t.isTellingCauses = true
 	defer func() { t.isTellingCauses = false }()
 	for cause != "" && !t.told[cause] && len(t.story.Items) < maxItems {
-		if isHidden, err := t.hidesCause(ctx, cause); err != nil || isHidden {
-			t.unknown("%s was caused by a record of another tenant.", of)
+		if isShown, err := t.Shows(ctx, cause); err != nil || !isShown {
+			t.unknown("%s was caused by a record that this console does not show.", of)
 			return err
 		}
 		next, err := t.tell(ctx, cause)
@@ -205,19 +208,14 @@ func (t *teller) tellCauses(ctx context.Context, of, cause countersign.Subject) 
 	return nil
 }
 
-// hidesCause reports whether a cause is a job or a partition of a hidden tenant, or is hidden from the console.
-func (t *teller) hidesCause(ctx context.Context, cause countersign.Subject) (bool, error) {
-	switch kind, names, _ := cause.Parse(); kind { // a text of the application has no kind
-	case countersign.PartitionSubject:
-		return t.Hides(ctx, record.TenantOf(record.ObserverOf(names)))
-	case countersign.JobSubject:
-		place, err := t.FindJob(ctx, names[0])
-		if err != nil || place == nil {
-			return false, err
-		}
-		return t.Hides(ctx, place.Scope.Namespace)
+// dropHidden removes the records that the caller may not see, in whatever way the story has come to them.
+func (t *teller) dropHidden(ctx context.Context) (err error) {
+	s := &t.story
+	if s.Items, err = t.ShownItems(ctx, s.Items); err != nil {
+		return err
 	}
-	return t.HidesFromConsole(ctx, cause)
+	s.Entries, err = record.KeepShown(ctx, t.View, s.Entries, func(e model.Entry) countersign.Subject { return e.Subject })
+	return err
 }
 
 // tellRecorded tells what a record has caused, what that has caused, and so on. Outbox messages that were applied come last, so that

@@ -13,7 +13,6 @@ import (
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/engine/internal/inspector/history"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
-	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
@@ -34,32 +33,6 @@ func (in *inspector) ReadErrorsOfCalls(ctx context.Context, scopes []countersign
 		}
 	}
 	return in.readErrorsInNotes(ctx, notes)
-}
-
-// ReadQueuesOfCalls implements [inspect.DoubtReader].
-func (in *inspector) ReadQueuesOfCalls(ctx context.Context, calls []ack.Record) (map[string]countersign.Scope, error) {
-	callsOfQueue := map[int64][]string{}
-	queues := table.Find(jobqueue.QueueByKey)
-	for _, call := range calls {
-		job, hasAddress := jobqueue.ParseAddress(call.Delivery)
-		if !hasAddress {
-			continue
-		}
-		if callsOfQueue[job.Queue] == nil {
-			queues.Add(schema.QueueRow{Key: job.Queue})
-		}
-		callsOfQueue[job.Queue] = append(callsOfQueue[job.Queue], call.Key)
-	}
-	if err := in.db.Read(ctx, &queues.Read); err != nil {
-		return nil, err
-	}
-	scopes := map[string]countersign.Scope{}
-	for queue := range queues.Each {
-		for _, key := range callsOfQueue[queue.Key] {
-			scopes[key] = queue.Scope
-		}
-	}
-	return scopes, nil
 }
 
 // ReadDoubts implements [inspect.DoubtReader]. The receipts after the notes can be large, so it reads the keys first.
