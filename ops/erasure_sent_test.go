@@ -17,7 +17,6 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
-	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )

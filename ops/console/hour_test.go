@@ -16,7 +16,6 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/retention"
-	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/assert"

@@ -40,7 +40,7 @@ func TestFormSendsASignalOnce(t *testing.T) {
 	assert.Contains(t, form.submit("reason", "phoned", "signal", "plan", "value", strings.Repeat("1", 1<<20+1)).text(), "more than 1,048,576 bytes")
 	assert.Contains(t, form.submit("reason", "phoned", "signal", "plan", "value", strings.Repeat("1", 4<<20)).text(), "too large")
 
-	large := `"` + strings.Repeat("/", 1<<20-10) + `"` // three times as long in a form
+	large := `"` + strings.Repeat("/", 1<<20-10) + `"`                 // three times as long in a form
 	for _, value := range []string{"\ufeff" + large + "\r\n", large} { // the first is pasted from an editor
 		assert.Contains(t, form.submit("reason", "phoned", "signal", "plan", "value", value).text(), "Signal sent by ann: phoned")
 		app.Work(t)

@@ -204,11 +204,6 @@ func eraseDelivery(ctx context.Context, v *record.View, d model.Decision, names 
 	if err != nil {
 		return err
 	}
-	if deadletter.IsOfNewJob(names[0]) { // a wrapper can hide its tenant
-		if _, err := v.ReadDelivery(ctx, names[0]); err != nil {
-			return err
-		}
-	}
 	found, err := letters.EraseDelivery(ctx, names[0], operatorOf(d))
 	return requireFound(v, d, found, err)
 }
