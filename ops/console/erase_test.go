@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/occurrence"
@@ -196,7 +197,7 @@ func TestErasureTakesOddIDs(t *testing.T) {
 // A timingOutStore answers no search.
 type timingOutStore struct{ store.Backend }
 
-func (timingOutStore) ListQueues(context.Context) ([]countersign.Scope, error) {
+func (timingOutStore) FindEvidence(context.Context, []string) ([]ack.Record, error) {
 	return nil, fmt.Errorf("read: %w", context.DeadlineExceeded)
 }
 

@@ -56,10 +56,10 @@ func TestOverviewCountsTheTenantsPartOfSharedPlaces(t *testing.T) {
 		}
 	}
 	assert.Equal(t, map[string]string{
-		"relay mail":            "1 waiting, 1 failing, 1 stuck",
-		"gate countersign.call": "0 waiting, 0 failing, 2 stuck",
-		"projection sales":      "0 waiting, 0 failing, 1 stuck",
-		"new_jobs new_jobs":     "1 waiting, 0 failing, 1 stuck",
+		"relay mail":                    "1 waiting, 1 failing, 1 stuck",
+		"gate countersign.call":         "0 waiting, 0 failing, 2 stuck",
+		"projection sales":              "0 waiting, 0 failing, 1 stuck",
+		"new_jobs countersign.new_jobs": "1 waiting, 0 failing, 1 stuck",
 	}, got)
 }
 

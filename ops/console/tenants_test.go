@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
@@ -179,13 +180,13 @@ func TestErasureTakesTheTenantsEffectOfAHiddenOwner(t *testing.T) {
 }
 
 func TestSuggestedErasureKeepsAnInvisibleCharacter(t *testing.T) {
-	c := clientOf(t, slowQueues{store.Wrap(memory.New())}, superuser)
+	c := clientOf(t, slowLedger{store.Wrap(memory.New())}, superuser)
 	assert.Contains(t, c.get("?page=erase&id="+url.QueryEscape("Acme\u00a0Ltd")).text(), `erase -dry-run -id $'Acme\xc2\xa0Ltd'`)
 }
 
-// slowQueues makes the search of an erasure too slow for a page.
-type slowQueues struct{ store.Wrapper }
+// slowLedger makes the search of an erasure too slow for a page.
+type slowLedger struct{ store.Wrapper }
 
-func (slowQueues) ListQueues(context.Context) ([]countersign.Scope, error) {
+func (slowLedger) FindEvidence(context.Context, []string) ([]ack.Record, error) {
 	return nil, context.DeadlineExceeded
 }
