@@ -1,6 +1,7 @@
 package command_test
 
 import (
+	"context"
 	"regexp"
 	"testing"
 	"time"
@@ -8,6 +9,8 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -88,6 +91,9 @@ func TestReplayOfAGatesLettersWarnsOfCompensation(t *testing.T) {
 		_, err = port.Of(db).Letters().KeepLetter(t.Context(), deadletter.Letter{Origin: origin})
 		require.NoError(t, err)
 	}
+	shown := s.run(0, "show delivery/payments:1")
+	assert.Contains(t, shown, "is handled again only after a replay")
+	assert.NotContains(t, shown, "send the message again")
 	assert.Regexp(t, `would be replaying.*\n.*may have compensated`, s.run(0, "replay -dry-run -reason back delivery/payments:1"))
 
 	preview := s.run(0, "replay -reason back -name payments -dry-run")
@@ -95,4 +101,44 @@ func TestReplayOfAGatesLettersWarnsOfCompensation(t *testing.T) {
 	confirmation := regexp.MustCompile(`-all -seen \w+`).FindString(preview)
 	assert.Contains(t, s.run(0, "replay -reason back -name payments "+confirmation), "2 done")
 	assert.Contains(t, s.run(1, "status"), "2 are marked for replay")
+}
+
+func TestShowDoesNotCallTheConflictOfAGateDone(t *testing.T) {
+	s, db := newServerAt(t, &stillClock{time.Now()})
+	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{
+		Key: "payments:1", Delivery: "d", Fingerprints: []ack.Fingerprint{{Version: 1}}, Owner: "worker", Attempt: "1",
+		Terms: ack.Terms{Effect: ack.LocalAtomic, Lease: time.Minute}, KindSum: deadletter.SumOfKind("paid"),
+		Steps: []ack.Step{
+			{Event: ack.Evidenced, Value: "row"}, {Event: ack.LocalCommitted, Value: "row"}, {Event: ack.Acknowledging},
+		},
+	})
+	require.NoError(t, err)
+	require.Contains(t, s.run(0, "show delivery/payments:1"), "is done")
+
+	origin := deadletter.Origin{Key: "payments:1", MessageID: "1", Delivery: "d", KindSum: deadletter.SumOfKind("cancelled")}
+	_, err = port.Of(db).Letters().KeepLetter(t.Context(), deadletter.Letter{Origin: origin})
+	require.NoError(t, err)
+	shown := s.run(0, "show delivery/payments:1")
+	assert.Contains(t, shown, "send it under a new key")
+	assert.Contains(t, shown, "is a dead letter")
+	assert.NotContains(t, shown, "is done")
+}
+
+func TestShowAsksForANewKeyIfAnotherMessageHasTakenThatOfALetter(t *testing.T) {
+	s, db := newServerAt(t, &stillClock{time.Now()})
+	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{
+		Key: "orders:1", Delivery: "d", Fingerprints: []ack.Fingerprint{{Version: deadletter.PayloadVersion}},
+		Malformed: "the handler has failed", Refusal: ack.Exhausted,
+	})
+	require.NoError(t, err)
+	origin := deadletter.Origin{Key: "orders:1", MessageID: "1", Handler: "orders", Delivery: "d"}
+	_, err = port.Of(db).Letters().KeepLetter(t.Context(), deadletter.Letter{Origin: origin})
+	require.NoError(t, err)
+	other := once.Message{Handler: "orders", ID: "1", Body: []byte("corrected")}
+	_, err = once.Do(t.Context(), db, other, func(context.Context, *memory.Tx) (int, error) { return 0, nil })
+	require.NoError(t, err)
+
+	shown := s.run(0, "show delivery/orders:1")
+	assert.Contains(t, shown, "send it under a new key")
+	assert.NotContains(t, shown, "fix the cause and send it again")
 }

@@ -232,18 +232,24 @@ func TestEachPauseSaysWhichTenantsItMisses(t *testing.T) {
 
 func TestShowSaysWhenTheAlarmOfADeadLetterEnds(t *testing.T) {
 	w := newWorkshop(t)
-	origin := deadletter.Origin{Key: "orders:1", MessageID: "1", Handler: "orders", Delivery: "d"}
-	_, err := port.Of(w.db).Letters().KeepLetter(t.Context(), deadletter.Letter{Origin: origin})
-	require.NoError(t, err)
-	assert.Contains(t, w.run(0, "show delivery/orders:1"), "(Keep), it can't be replayed, and its alarm ends")
+	for _, key := range []string{"orders:1", "orders:?d"} {
+		origin := deadletter.Origin{Key: key, MessageID: key[len(key)-1:], Handler: "orders", Delivery: "d"}
+		_, err := port.Of(w.db).Letters().KeepLetter(t.Context(), deadletter.Letter{Origin: origin})
+		require.NoError(t, err)
+	}
+	const keyed, keyless = "delivery/orders:1", "delivery/orders:%3Fd"
+	assert.NotContains(t, w.run(0, "show "+keyed), "its alarm ends")
+	assert.Contains(t, w.run(0, "show "+keyless), "(Keep), it can't be replayed, and its alarm ends")
 
 	w.clock.advance(time.Second)
 	later := once.Message{Handler: "orders", ID: "2", PublishedNow: true}
-	_, err = once.Do(t.Context(), w.db, later, func(context.Context, *memory.Tx) (int, error) { return 0, nil })
+	_, err := once.Do(t.Context(), w.db, later, func(context.Context, *memory.Tx) (int, error) { return 0, nil })
 	require.NoError(t, err)
 	w.clock.advance(48 * time.Hour)
 	_, err = retention.PruneAll(t.Context(), w.db, retention.Policy{Answers: 24 * time.Hour}, nil)
 	require.NoError(t, err)
-	assert.Regexp(t, "its alarm ends.* publish it again with its key and a new time", w.run(0, "show delivery/orders:1"))
-	w.run(1, "replay -reason fixed delivery/orders:1")
+	assert.Regexp(t, "its alarm ends.* publish it again with its key and a new time", w.run(0, "show "+keyless))
+	w.run(1, "replay -reason fixed "+keyless)
+	assert.NotContains(t, w.run(0, "show "+keyed), "its alarm ends")
+	w.run(0, "replay -reason fixed "+keyed)
 }

@@ -433,6 +433,9 @@ func (j judge) judgeDelivery(i model.Item) (urgency, string) {
 	case string(ack.Acknowledged), string(ack.AcknowledgmentPending):
 		return allDone, "is done"
 	case string(ack.TerminalFailure):
+		if slices.Contains(i.Actions, model.Replay) {
+			return hasFailed, "has used up its attempts, and is handled again only after a replay"
+		}
 		if slices.Contains(i.Actions, model.Retry) {
 			return hasFailed, "has used up its attempts, and is handled again only after a retry"
 		}
