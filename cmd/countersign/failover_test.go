@@ -115,7 +115,6 @@ func TestReadingLeavesNoIDAndNoSetting(t *testing.T) {
 			dsn := withHosts(server, server.Host, strconv.Itoa(int(server.Port))) + "target_session_attrs=read-write"
 			schema, pool := newSchema(t)
 			succeed(t, "migrate", "-tables", schema, dsn)
-			execPostgres(t, pool, "DELETE FROM store WHERE name = 'id'")
 			for _, name := range []string{"status", "verify", "export"} {
 				succeed(t, name, "-tables", schema, dsn)
 			}

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -133,13 +134,14 @@ func TestScriptRunsWithoutStandardStrings(t *testing.T) {
 // This follows "Create databases from a template" in docs/run/restore.md.
 func TestCopiesOfASQLiteTemplateGetTheirOwnIDs(t *testing.T) {
 	template := migratedFile(t)
-	execSQLite(t, template, "DELETE FROM countersign_store WHERE name = 'id'")
 	succeed(t, "status", template)
 	ids := map[string]bool{}
 	for range 2 {
 		file := filepath.Join(t.TempDir(), "customer.db")
 		execSQLite(t, template, "VACUUM INTO '"+file+"'")
 		db, err := sqlite.Open(t.Context(), file, nil)
+		require.NoError(t, err)
+		_, err = db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "relay"})
 		require.NoError(t, err)
 		var id string
 		const query = "SELECT value FROM countersign_store WHERE name = 'id'"

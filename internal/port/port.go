@@ -41,7 +41,7 @@ type Setup interface {
 	// HasPartitions reports whether the database spreads its rows over servers, as MongoDB's sharded layout does.
 	HasPartitions() bool
 
-	// EnsureID gives the store its id. Unlike engine.Initialise, it leaves the backfill to the first claim.
+	// EnsureID gives a store that has work its id. Unlike engine.Initialise, it leaves the backfill to the first claim.
 	EnsureID(ctx context.Context) error
 
 	// AdvanceBackfill goes on with an unfinished backfill as a claim does, for a runner that makes no claims.

@@ -177,7 +177,7 @@ func (c *call) complain(err error) {
 // the tables.
 func (c *call) adviseOnMissingSchema(schema *store.SchemaVersionError, isUnversioned bool) string {
 	const warning = "Don't migrate a database that is about to get a copy of another one, by a restore or by replication. " +
-		"It would keep a store id of its own, and all idempotency keys would change"
+		"The copy would fail on the tables and rows that exist"
 	check := "its name"
 	if c.program.hasTablesFlag() {
 		check += ", and -tables"

@@ -22,7 +22,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/prune"
 	"github.com/countersign/countersign/store/engine/internal/seal"
-	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // This file implements the port, whose interfaces document the methods.
@@ -61,10 +60,7 @@ func (*storePort) Savepoints() *savepoint.Stack { return nil }
 func (p *storePort) HasPartitions() bool { return p.store.base.handle.Partition != nil }
 
 // EnsureID implements [port.Setup].
-func (p *storePort) EnsureID(ctx context.Context) error {
-	_, err := txn.EnsureStoreID(ctx, DriverOf(p.store))
-	return err
-}
+func (p *storePort) EnsureID(ctx context.Context) error { return p.store.base.id.Open(ctx) }
 
 // AdvanceBackfill implements [port.Setup].
 func (p *storePort) AdvanceBackfill(ctx context.Context) { p.store.base.handle.AdvanceBackfill(ctx) }

@@ -21,6 +21,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/projections"
 	"github.com/countersign/countersign/store/engine/internal/prune"
 	"github.com/countersign/countersign/store/engine/internal/seal"
+	"github.com/countersign/countersign/store/engine/internal/storeid"
 	"github.com/countersign/countersign/store/engine/internal/transfer"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 	"github.com/countersign/countersign/store/internal/contended"
@@ -51,6 +52,7 @@ type storeBase struct {
 	process *processState
 	relays  outbox.Shared
 	keyring *seal.Keyring
+	id      *storeid.Keeper
 	target  transfer.Target
 	newer   func(context.Context) error // see [Options]
 
@@ -72,6 +74,7 @@ type processState struct {
 	events events.Cache
 	jobs   jobs.Cache
 	ledger ledger.Cache
+	id     storeid.Cache
 
 	backfill backfill.Progress
 
@@ -143,10 +146,12 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 	withoutFaults, faults := unwrapFaults(db)
 	forRequests := &gate{Driver: db, process: process, busyTimeout: opts.BusyTimeout}
 	forInTx := &gate{Driver: withoutFaults, process: process, busyTimeout: opts.BusyTimeout, isForInTx: true}
+	forID := &gate{Driver: withoutFaults, process: process, busyTimeout: opts.BusyTimeout}
 	base := &storeBase{
 		process: process,
 		keyring: seal.NewKeyring(opts.Keys),
-		target:  transfer.Target{DB: txn.WatchSchema(forRequests, opts.Newer), Shared: &process.shared},
+		target:  transfer.Target{DB: txn.WatchSchema(forRequests, opts.Newer), ForgetID: process.id.Forget},
+		id:      storeid.New(txn.WatchSchema(forID, opts.Newer), opts.Remote, &process.id, &process.backfill),
 		newer:   opts.Newer,
 		forInTx: txn.WatchSchema(forInTx, opts.Newer),
 		faults:  faults,
@@ -161,6 +166,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		DB:          base.target.Guard(),
 		Rows:        &txn.RowCache{},
 		Shared:      &process.shared,
+		ID:          base.id,
 		Telemetry:   opts.Telemetry,
 		Changed:     process.shared.Signals.Wake,
 		BusyTimeout: opts.BusyTimeout,
@@ -212,8 +218,9 @@ func WakeAll(s Store) {
 
 // Initialise ends a migration. A backend calls it whenever it has created, updated or checked its tables.
 //
-//   - It gives the store its id, unless it has one. The keys that jobs and effects send to other systems depend on it, so every backup
-//     should have it.
+//   - It gives a store that has jobs or effects its id, unless it has one. Idempotency keys depend on it. A store without
+//     work gets none, so that it can be a template or take a restore. If the store has sent work and has lost its id, the
+//     error is a [*store.UnusableError].
 //   - It runs the backfill, which brings the rows of old releases up to date: see docs/run/upgrading-older.md. A store needs that once. It
 //     works in small transactions, only ctx limits its duration, and the next call goes on where this one has stopped. If it can't write, or
 //     meets a row that stays locked, it logs a warning and leaves the rest to claims.

@@ -55,12 +55,14 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 	process := base.process
 	var pending txn.Notices
 	p := &txPort{}
+	watched := txn.WatchSchema(db, base.newer)
 	h := &txn.Handle{
-		DB:         base.target.GuardJoined(txn.WatchSchema(db, base.newer)),
+		DB:         base.target.GuardJoined(watched),
 		Rows:       base.handle.Rows.Child(),
 		Shared:     &process.shared,
 		Telemetry:  base.handle.Telemetry,
 		Port:       p,
+		ID:         base.id.Join(watched, settlement),
 		Joined:     true,
 		Settlement: settlement,
 		Changed:    pending.Add,

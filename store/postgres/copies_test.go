@@ -111,7 +111,7 @@ func keysOfDueJobs(t *testing.T, dsn string) map[int]string {
 
 const insertFirstCharge = "INSERT INTO countersign.new_jobs (kind, id, payload) VALUES ('charge', '1', '1')"
 
-// createStore migrates a new database, which gives it an id.
+// createStore runs a worker on a new database, which gives it an id.
 func createStore(t *testing.T, server string) (dsn string) {
 	dsn = emptyDatabase(t, server)
 	require.Empty(t, keysOfDueJobs(t, dsn))
@@ -135,6 +135,12 @@ func TestCopiesOfAPreparedTemplateHaveTheirOwnKeys(t *testing.T) {
 	require.NoError(t, adminExec(template, blockOfManual(t, "DELETE FROM")))
 	first := keyInCopy()
 	assert.NotEqual(t, first, keyInCopy())
+
+	require.NoError(t, adminExec(template, insertFirstCharge))
+	used := keysOfDueJobs(t, template)[1]
+	require.NoError(t, adminExec(template, blockOfManual(t, "gen_random_uuid")))
+	require.NoError(t, adminExec(template, "DELETE FROM countersign.occurrences; DELETE FROM countersign.occurrence_ids"))
+	assert.NotContains(t, []string{used, ""}, keyInCopy())
 }
 
 func TestRestoreKeepsTheKeysOrFails(t *testing.T) {

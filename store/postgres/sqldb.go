@@ -42,7 +42,7 @@ func (t SQLTx) Record(ctx context.Context, trigger, id string, payload any) erro
 
 // OnSQL is for applications that use Postgres through database/sql. Its InTx, and so
 // package once, gives the body a *sql.Tx of your db, which must lead to the database of the store.
-// The first InTx on a handle compares the store's id, and returns a [*countersign.MalformedError] if the
+// The first InTx on a handle compares the databases, and returns a [*countersign.MalformedError] if the
 // handle leads to another store's tables. A copy of the database has the same id, and passes.
 //
 // Any driver works. pgx's (package github.com/jackc/pgx/v5/stdlib) needs no more round trips than [Store.InTx], and two more

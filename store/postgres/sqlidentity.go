@@ -3,7 +3,6 @@ package postgres
 import (
 	"context"
 	"database/sql"
-	"errors"
 	"strings"
 	"time"
 	"weak"
@@ -14,25 +13,35 @@ import (
 
 var errOtherDatabase = &countersign.MalformedError{Field: "database handle", Reason: "leads to another database than the store's"}
 
-// checkDatabase compares the store's id with the one that the handle sees, once. If either can't be read,
+// An identity tells stores apart. Any store has the object ids of its database and of a table, but only one with work
+// has an id. The zero identity is unknown.
+type identity struct{ id, objects string }
+
+func (i identity) contradicts(other identity) bool {
+	if i.id != "" && other.id != "" {
+		return i.id != other.id
+	}
+	return i.objects != "" && other.objects != "" && i.objects != other.objects
+}
+
+// checkDatabase compares the store's identity with the one that the handle sees, once. If either can't be read,
 // the handle passes: the transaction's own statements report missing tables or rights.
 func (d SQLStore) checkDatabase(ctx context.Context, pooled *sql.Conn) error {
 	if _, ok := d.store.compared.Load(weak.Make(d.db)); ok {
 		return nil
 	}
-	query := `SELECT value FROM "` + d.store.options.Schema + `".store WHERE name = 'id'`
+	table := `"` + d.store.options.Schema + `".store`
+	query := `SELECT coalesce((SELECT value FROM ` + table + ` WHERE name = 'id'), ''), oid::text || '/' || '` + table +
+		`'::regclass::oid::text FROM pg_catalog.pg_database WHERE datname = current_database()`
 	asking, cancel := d.store.bounded(ctx)
 	defer cancel()
-	var seen string
-	err := pooled.QueryRowContext(asking, query).Scan(&seen)
+	var seen identity
+	err := pooled.QueryRowContext(asking, query).Scan(&seen.id, &seen.objects)
 	if err != nil && (asking.Err() != nil || isConnectionError(err)) {
 		return d.store.readError(ctx, lostConnection(err), time.Now())
 	}
-	if err == nil {
-		own := d.store.readID(ctx, query)
-		if own != "" && own != seen {
-			return errOtherDatabase
-		}
+	if err == nil && d.store.readIdentity(ctx, query).contradicts(seen) {
+		return errOtherDatabase
 	}
 	if ctx.Err() == nil && (err == nil || isAbsent(err)) {
 		d.store.noteCompared(d.db)
@@ -54,18 +63,18 @@ func (s *Store) noteCompared(db *sql.DB) {
 // isAbsent reports whether another attempt would not find the id either. Class 42 has missing tables and rights.
 func isAbsent(err error) bool {
 	e := serverError(err)
-	return errors.Is(err, sql.ErrNoRows) || e != nil && strings.HasPrefix(e.Code, "42")
+	return e != nil && strings.HasPrefix(e.Code, "42")
 }
 
-// readID returns "" after a failure. It does not wait for the store's pool, which may be the handle's.
-func (s *Store) readID(ctx context.Context, query string) (id string) {
+// readIdentity returns the zero identity after a failure. It does not wait for the store's pool, which may be the handle's.
+func (s *Store) readIdentity(ctx context.Context, query string) (own identity) {
 	ctx, cancel := context.WithTimeout(ctx, pgconfig.ConnectTimeout)
 	defer cancel()
 	conn, err := s.shared.reading.Acquire(ctx)
 	if err != nil {
-		return ""
+		return own
 	}
 	defer conn.Release()
-	_ = conn.QueryRow(ctx, query).Scan(&id)
-	return id
+	_ = conn.QueryRow(ctx, query).Scan(&own.id, &own.objects)
+	return own
 }

@@ -12,6 +12,7 @@ import (
 )
 
 // Property has the position of a store's backfill. It is about this copy of the rows, so exports leave it out.
+// A small store gets it only with its id, because either row makes the restore of that whole table fail.
 const Property = "backfill"
 
 // pageRows is how many rows a step reads, and so the most that a transaction changes.
@@ -91,6 +92,11 @@ func step(ctx context.Context, db driver.Driver, at position) (position, error) 
 	next, err := advance(ctx, db, at)
 	if err != nil {
 		return at, err
+	}
+	if at == startOf(0) && next.isDone() {
+		if id, err := txn.ReadProperty(ctx, db, schema.PropertyByName, schema.IDProperty); err != nil || id == "" {
+			return next, err
+		}
 	}
 	return savePosition(ctx, db, at, next)
 }

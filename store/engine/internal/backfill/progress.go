@@ -25,6 +25,9 @@ type Progress struct {
 	retryAt     time.Time
 }
 
+// IsDone reports whether this process has seen the backfill end.
+func (p *Progress) IsDone() bool { return p.isDone.Load() }
+
 // Finish runs what is left of the backfill. For a finished one, that is one read.
 func (p *Progress) Finish(ctx context.Context, db driver.Driver) error {
 	at, err := readPosition(ctx, db)

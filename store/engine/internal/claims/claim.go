@@ -35,6 +35,9 @@ func New(h *txn.Handle, cache *Cache, views *jobqueue.Views, release lease.Relea
 // Claim is [occurrence.Queue.ClaimOccurrences] for a checked request.
 func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
 	cl.panics.Raise()
+	if err := cl.handle.ID.BeforeClaim(ctx); err != nil {
+		return nil, err
+	}
 	cl.handle.AdvanceBackfill(ctx)
 	req.Max = max(req.Max, 1)
 	if err := cl.defineLimits(ctx, req); err != nil {

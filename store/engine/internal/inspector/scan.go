@@ -140,7 +140,7 @@ func (in *inspector) scan(ctx context.Context, scopes []countersign.Scope, id st
 		knownIDs: map[string]bool{}, ownerKeys: map[int64]bool{}, isSent: map[schema.EffectKey]bool{}, publications: map[string]bool{},
 		tenants: map[string]bool{},
 	}
-	s.storeID, s.err = txn.ReadProperty(ctx, in.db, schema.PropertyByName, txn.IDProperty)
+	s.storeID, s.err = txn.ReadProperty(ctx, in.db, schema.PropertyByName, schema.IDProperty)
 	for _, subject := range known {
 		s.isFound[subject] = true
 		if kind, names, _ := subject.Parse(); kind == countersign.EffectSubject {

@@ -63,7 +63,7 @@ func LinkedJobOf(scope countersign.Scope, r schema.OccurrenceRow) inspect.Linked
 
 // ScanSent implements [inspect.TenantReader].
 func (in *inspector) ScanSent(ctx context.Context, visit func(inspect.SentMessage)) error {
-	storeID, err := txn.ReadProperty(ctx, in.db, schema.PropertyByName, txn.IDProperty)
+	storeID, err := txn.ReadProperty(ctx, in.db, schema.PropertyByName, schema.IDProperty)
 	if err != nil {
 		return err
 	}

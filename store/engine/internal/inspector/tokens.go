@@ -29,7 +29,7 @@ var (
 
 // storeID returns "" if nothing was ever claimed, and so no key was given out.
 func (in *inspector) storeID(ctx context.Context) (string, error) {
-	return txn.ReadProperty(ctx, in.db, schema.PropertyByName, txn.IDProperty)
+	return txn.ReadProperty(ctx, in.db, schema.PropertyByName, schema.IDProperty)
 }
 
 // A rowSearch looks for a token in the first rows of a query.

@@ -46,6 +46,9 @@ func (q *Queues) TickSchedules(ctx context.Context, scope countersign.Scope) (ti
 	if err := q.check(ctx, occurrence.CheckQueueOrStore(scope)); err != nil {
 		return 0, err
 	}
+	if err := q.handle.ID.BeforeWork(ctx); err != nil { // a tick can be the first job
+		return 0, err
+	}
 	return q.scheduler.Tick(ctx, scope)
 }
 

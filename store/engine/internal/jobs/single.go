@@ -42,6 +42,9 @@ var errNeedsBatch = errors.New("engine: the record needs a batch")
 
 // executeRecords is [Queues.execute] for a request that records.
 func (q *Queues) executeRecords(ctx context.Context, r *queueRequest) error {
+	if err := q.handle.ID.BeforeWork(ctx); err != nil {
+		return err
+	}
 	if q.uncommitted == nil {
 		return q.execute(ctx, r)
 	}

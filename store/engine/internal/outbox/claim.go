@@ -18,6 +18,9 @@ func (r *Relays) ClaimEffects(ctx context.Context, req relay.ClaimEffects) ([]re
 	if err := r.check(ctx, req.Check()); err != nil {
 		return nil, err
 	}
+	if err := r.id.BeforeClaim(ctx); err != nil {
+		return nil, err
+	}
 	r.advanceBackfill(ctx)
 	req.Owners = max(req.Owners, 1)
 	return txn.UntilFound(ctx, r.db, r.shared, ownerrows.EffectsNotice, req.Wait, func() ([]relay.Claimed, time.Duration, error) {
@@ -53,7 +56,7 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		if len(found) == 0 {
 			return nil, due.next, nil
 		}
-		id, err := r.shared.StoreID(ctx, r.db, r.settlement != nil)
+		id, err := r.id.Use(ctx)
 		if err != nil {
 			return nil, 0, err
 		}

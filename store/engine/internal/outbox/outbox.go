@@ -37,6 +37,7 @@ type Relays struct {
 	changed    func(notice string)     // called after a change
 	telemetry  countersign.Telemetry   // or nil
 	shared     *txn.Shared
+	id         txn.Identity
 	isolation  *Isolation
 	busy       txn.BusyOwners
 	offers     offers
@@ -66,6 +67,7 @@ func NewRelays(h *txn.Handle, shared *Shared) *Relays {
 		changed:         h.Changed,
 		telemetry:       h.Telemetry,
 		shared:          h.Shared,
+		id:              h.ID,
 		isolation:       &shared.isolation,
 		shortcut:        shortcut{watch: txn.SnapshotWatch{Reporter: h.Snapshots}},
 	}

@@ -34,6 +34,9 @@ func (r *Relays) SendMessages(ctx context.Context, req relay.SendMessages) error
 	if len(req.Messages) == 0 {
 		return nil
 	}
+	if err := r.id.BeforeWork(ctx); err != nil {
+		return err
+	}
 	s := newSending(req.Messages, schema.OriginOf(ctx, ""), telemetry.Trace(ctx, r.telemetry))
 	s.keyMaker = r.keyMaker
 	s.label = datasubject.Of(ctx)

@@ -49,6 +49,9 @@ func (o *Owners) CommitOwner(ctx context.Context, c durable.Commit) (res durable
 		return ownerrules.DecideCommit(s, c)
 	}}
 	if len(c.Effects) > 0 && o != nil && ctx != nil {
+		if err := o.id.BeforeWork(ctx); err != nil {
+			return durable.Committed{}, err
+		}
 		r.Trace = telemetry.Trace(ctx, o.telemetry)
 		r.Origin = schema.OriginOf(ctx, c.Tenant)
 		r.Label = datasubject.Of(ctx)

@@ -14,6 +14,7 @@ type Owners struct {
 	db         driver.Driver
 	rows       *txn.RowCache
 	keyMaker   txn.KeyMaker
+	id         txn.Identity
 	batcher    txn.Executor
 	settlement *countersign.Settlement // of a transaction, or nil
 	changed    func(notice string)     // called after a change
@@ -27,6 +28,7 @@ func New(h *txn.Handle) *Owners {
 		db:         h.DB,
 		rows:       h.Rows,
 		keyMaker:   h.KeyMaker(),
+		id:         h.ID,
 		batcher:    txn.NewOptimisticBatcher(h, executeOwners(h)),
 		settlement: h.Settlement,
 		changed:    h.Changed,

@@ -10,15 +10,12 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// importProperty is set from the first transaction of an import to its last one. Its value identifies the run.
-const importProperty = "import"
-
 // ErrImportUnfinished answers all requests to a store that has only a part of an export.
 var ErrImportUnfinished = &store.UnusableError{Reason: "an import into this store is not finished: wait for it, or run it again"}
 
 // CheckImport returns ErrImportUnfinished if the store has only a part of an export.
 func CheckImport(ctx context.Context, r driver.Reader) error {
-	run, err := txn.ReadProperty(ctx, r, schema.PropertyByName, importProperty)
+	run, err := txn.ReadProperty(ctx, r, schema.PropertyByName, schema.ImportProperty)
 	if run != "" {
 		return ErrImportUnfinished
 	}
@@ -36,8 +33,8 @@ func (c *importChecks) reset() {
 
 // A Target is a store that can be imported into.
 type Target struct {
-	DB     driver.Driver // without a guard
-	Shared *txn.Shared
+	DB       driver.Driver // without a guard
+	ForgetID func()        // is called when an import has replaced the store's id
 
 	importChecks importChecks
 }

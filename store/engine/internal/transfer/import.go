@@ -52,8 +52,8 @@ func Import(ctx context.Context, s *Target, r io.Reader) error {
 // An importRun is one call of [Import].
 type importRun struct {
 	store *Target
-	name  string               // the value of importProperty while this run may write
-	id    []schema.PropertyRow // the store's id, if the export has one
+	name  string               // the value of schema.ImportProperty while this run may write
+	id    []schema.PropertyRow // the store's id and its mark, if the export has them
 
 	batch       []driver.Write // one for each table and kind of change
 	rows, bytes int            // in the batch
@@ -67,14 +67,14 @@ func (r *importRun) change(ctx context.Context, body func(ctx context.Context, t
 func (r *importRun) begin(ctx context.Context) error {
 	var earlier string
 	err := r.change(ctx, func(ctx context.Context, tx driver.Tx) (err error) {
-		earlier, err = txn.ReadProperty(ctx, tx, schema.LockProperty, importProperty)
+		earlier, err = txn.ReadProperty(ctx, tx, schema.LockProperty, schema.ImportProperty)
 		if err == nil && earlier == "" {
 			err = checkEmpty(ctx, tx)
 		}
 		if err != nil {
 			return err
 		}
-		return txn.WriteProperty(ctx, tx, importProperty, earlier, r.name)
+		return txn.WriteProperty(ctx, tx, schema.ImportProperty, earlier, r.name)
 	})
 	r.store.importChecks.reset()
 	if err != nil || earlier == "" {
@@ -93,6 +93,11 @@ func isStoreProperty(t *driver.Table, row []any, name string) bool {
 	return t == &schema.PropertyTable.Table && row[0] == name
 }
 
+// isID reports whether a row is the store's id, or the mark of an unused one.
+func isID(t *driver.Table, row []any) bool {
+	return isStoreProperty(t, row, schema.IDProperty) || isStoreProperty(t, row, schema.UnusedIDProperty)
+}
+
 // isWorker reports whether a row is that of a process or a remote worker, or the note of one. It is not copied, because they work on the
 // old store. The new one can have its own while it is waiting for its import.
 func isWorker(t *driver.Table, row []any) bool {
@@ -102,7 +107,7 @@ func isWorker(t *driver.Table, row []any) bool {
 // fitsEmptyStore reports whether a row is one of the properties that an empty store can have.
 func fitsEmptyStore(t *driver.Table, row []any) bool {
 	isProperty := func(name string) bool { return isStoreProperty(t, row, name) }
-	return isProperty(txn.IDProperty) || isProperty(importProperty) || isProperty(backfill.Property) || isWorker(t, row)
+	return isID(t, row) || isProperty(schema.ImportProperty) || isProperty(backfill.Property) || isWorker(t, row)
 }
 
 // outlastsImport reports whether a row stays when an import is started again. No guard keeps other programs from committing jobs.
@@ -157,7 +162,7 @@ func (r *importRun) clear(ctx context.Context, t *driver.Table) error {
 // write commits the writes, unless another run has begun since.
 func (r *importRun) write(ctx context.Context, writes ...driver.Write) error {
 	return r.change(ctx, func(ctx context.Context, tx driver.Tx) error {
-		current, err := txn.ReadProperty(ctx, tx, schema.LockProperty, importProperty)
+		current, err := txn.ReadProperty(ctx, tx, schema.LockProperty, schema.ImportProperty)
 		if err != nil {
 			return err
 		}
@@ -170,8 +175,8 @@ func (r *importRun) write(ctx context.Context, writes ...driver.Write) error {
 
 // add adds a row to the batch, and writes the batch if it is full.
 func (r *importRun) add(ctx context.Context, t *driver.Table, row []any) error {
-	if isStoreProperty(t, row, txn.IDProperty) {
-		r.id = []schema.PropertyRow{{Name: row[0].(string), Value: row[1].(string)}}
+	if isID(t, row) {
+		r.id = append(r.id, schema.PropertyRow{Name: row[0].(string), Value: row[1].(string)})
 		return nil
 	}
 	if isStoreProperty(t, row, backfill.Property) || isWorker(t, row) { // release 1d212f7b exports these
@@ -205,7 +210,11 @@ func (r *importRun) finish(ctx context.Context) error {
 	if err := backfill.Run(ctx, r.store.DB); err != nil {
 		return err
 	}
-	defer r.store.Shared.ForgetStoreID()
+	defer r.store.ForgetID()
 	properties := table.Put(schema.PropertyTable, append(r.id, backfill.Finished())...)
-	return r.write(ctx, properties.Write, table.Delete(schema.PropertyTable, schema.PropertyRow{Name: importProperty}).Write)
+	ended := table.Delete(schema.PropertyTable, schema.PropertyRow{Name: schema.ImportProperty})
+	if !slices.ContainsFunc(r.id, func(p schema.PropertyRow) bool { return p.Name == schema.UnusedIDProperty }) {
+		ended.Add(schema.PropertyRow{Name: schema.UnusedIDProperty}) // that of the empty store
+	}
+	return r.write(ctx, properties.Write, ended.Write)
 }

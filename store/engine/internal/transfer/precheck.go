@@ -59,7 +59,7 @@ func checkTarget(ctx context.Context, db driver.Reader) error {
 	if notEmpty == nil {
 		return nil
 	}
-	unfinished, err := txn.ReadProperty(ctx, db, schema.PropertyByName, importProperty)
+	unfinished, err := txn.ReadProperty(ctx, db, schema.PropertyByName, schema.ImportProperty)
 	if err != nil || unfinished != "" {
 		return err
 	}

@@ -96,7 +96,7 @@ func (e *exportReader) next() (*driver.Table, []any, error) {
 	if err := e.checkLengths(t, row); err != nil {
 		return nil, nil, err
 	}
-	if isStoreProperty(t, row, importProperty) {
+	if isStoreProperty(t, row, schema.ImportProperty) {
 		return nil, nil, e.malformed("says that the exported store had only a part of an import")
 	}
 	e.records++

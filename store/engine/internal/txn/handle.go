@@ -2,7 +2,6 @@ package txn
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -20,6 +19,7 @@ type Handle struct {
 	Telemetry countersign.Telemetry // or nil
 	Snapshots SnapshotReporter      // or nil
 	Port      port.Port             // of the store or the transaction, for [port.Offer]
+	ID        Identity
 
 	// Optimists is nil unless the driver can have them.
 	Optimists contended.OptimisticDriver
@@ -40,6 +40,16 @@ type Handle struct {
 	Partition   Partitioner
 
 	queues []interface{ Waiting() int } // of its batchers
+}
+
+// An Identity makes and guards the store's id: see package storeid. Once the process has used the id, it reads nothing.
+type Identity interface {
+	// BeforeWork gives the store an id. Call it before a request stores a job or an effect.
+	BeforeWork(ctx context.Context) error
+	// BeforeClaim gives the store an id, and fails if the store has sent work under another one.
+	BeforeClaim(ctx context.Context) error
+	// Use returns the id. Call it only when there is something to lease, because the id then counts as used.
+	Use(ctx context.Context) (string, error)
 }
 
 // AdvanceBackfill goes on with the store's backfill. Claims call it, so that the work of old releases is found even if no
@@ -66,7 +76,4 @@ type Shared struct {
 	Claims    turns.Turns // lets those who look for the same work go one at a time
 
 	keyNumbers shuffledNumbers
-
-	mu sync.Mutex
-	id string // of the store, or "" until it was read
 }

@@ -2,30 +2,20 @@ package verify
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
-	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
-	"github.com/countersign/countersign/store/engine/internal/txn"
+	"github.com/countersign/countersign/store/engine/internal/storeid"
 )
 
-// storeID verifies that the store has the id which it has used. Release 1c69713 makes one only when a relay claims, so a store
-// without one can be sound.
+// storeID verifies that the store has the id which it has used. A store that has sent nothing needs none.
 func (v *verifier) storeID(ctx context.Context) error {
-	id, err := txn.ReadProperty(ctx, v.db, schema.PropertyByName, txn.IDProperty)
-	if err != nil || id != "" {
-		return err
-	}
-	wasUsed := false
-	err = table.Each(ctx, v.db, schema.RelayLeaseTable, func(r schema.RelayLeaseRow) { wasUsed = wasUsed || r.Epoch > 0 })
-	if err != nil {
-		return err
-	}
-	err = table.Each(ctx, v.db, schema.QueueTriggerTable, func(r schema.QueueTriggerRow) { wasUsed = wasUsed || jobqueue.HasDefinition(r) })
-	if err == nil && wasUsed {
-		v.wrong(0, "store_id", "store", "its id is missing, so effects and jobs would be sent again under other keys")
+	err := storeid.Check(ctx, v.db)
+	if errors.Is(err, storeid.ErrLost) {
+		v.wrong(0, "store_id", "store", "%s", storeid.ErrLost.Reason)
+		return nil
 	}
 	return err
 }

@@ -125,7 +125,7 @@ func canWaitOut(req occurrence.ClaimOccurrences, err error) bool {
 // leaseBatch leases jobs of a batch of triggers. It returns the claim that has committed. It needs more
 // than one transaction only if it finds nothing but a backlog to block, and that is too long for one.
 func (l Leaser) leaseBatch(ctx context.Context, req occurrence.ClaimOccurrences, who Claimant, b search.Batch) (*claim, error) {
-	storeID, err := l.Handle.Shared.StoreID(ctx, l.Handle.DB, l.Handle.Settlement != nil)
+	storeID, err := l.Handle.ID.Use(ctx)
 	if err != nil {
 		return nil, err
 	}
