@@ -508,7 +508,7 @@ type ConfigureTrigger struct {
 	LiveLeases   int // 0 leaves it as it is
 
 	// Pause stops new claims of this trigger until Resume. Occurrences in progress continue. Both require
-	// an Operator.
+	// an Operator. Resume also ends the trigger's pause for new tenants: see ops.KindPause.
 	Pause, Resume    bool
 	Operator, Reason string
 
@@ -520,6 +520,8 @@ type ConfigureTrigger struct {
 	Reset bool `json:",omitzero"`
 
 	Change *port.LimitsChange `json:"-"` // set by ops.ChangeLimits; leave it as it is
+
+	SparesOtherTenants port.Flag `json:"-"` // set by the console of one tenant, whose Resume ends no pause of others
 }
 
 // Check returns the first error in the request.

@@ -15,7 +15,7 @@ import (
 
 // A Backlog is what waits in one place.
 type Backlog struct {
-	Kind    string    `json:"kind"`           // of a subject, as in "job"; or "schedule", "erasure" or "new_jobs"
+	Kind    string    `json:"kind"`           // of a subject, as in "job"; or "schedule", "erasure", "new_jobs", or "pause" for a [KindPause]
 	Name    string    `json:"name"`           // a trigger's subject, a kind of effects, an observer, or a schedule
 	Waiting int       `json:"waiting"`        // jobs, for whatever reason they wait; owners with effects, events, or messages
 	Since   time.Time `json:"since,omitzero"` // when the oldest one could first have run, by the store's clock; zero if none could
@@ -102,6 +102,13 @@ func StatusWithReadModels(ctx context.Context, db store.Backend) (all, caughtUp 
 		} else if p.IsReadModel() {
 			caughtUp = append(caughtUp, b)
 		}
+	}
+	pauses, err := ListKindPauses(ctx, db)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, p := range pauses {
+		all = append(all, backlogOfPause(p))
 	}
 	return all, caughtUp, nil
 }

@@ -220,16 +220,6 @@ func TestRetryAllKeepsTheOrderOfAKeyAfterOneTry(t *testing.T) {
 	assert.Regexp(t, `(?s)change-0.*change-1.*change-2`, w.run(0, "retry -reason back -dry-run sync"))
 }
 
-func TestEachPauseSaysWhichTenantsItMisses(t *testing.T) {
-	s := newServer(t)
-	s.quarantine("1")
-	for _, rest := range []string{
-		"-dry-run invoice", "-dry-run -all", "-json -dry-run invoice", "-json -dry-run -all", "-all", "invoice",
-	} {
-		assert.Contains(t, s.run(0, "pause -reason outage "+rest), "tenants that have had no job of the kind", rest)
-	}
-}
-
 func TestShowSaysWhenTheAlarmOfADeadLetterEnds(t *testing.T) {
 	w := newWorkshop(t)
 	for _, key := range []string{"orders:1", "orders:?d"} {

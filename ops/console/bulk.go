@@ -36,6 +36,9 @@ type bulkPage struct {
 	Preview  *preview // nil once the form was sent
 	HasBegun bool
 	Progress progress
+
+	NewTenants       string // what the action does to the pauses for new tenants
+	isNewTenantsDone bool
 }
 
 // A progress is the state of a bulk action.
@@ -146,6 +149,9 @@ func doBulk(r *request) (response, error) {
 		step = maxPreviewItems
 	}
 	err = page.Progress.advance(r, ops.Decision{Action: page.action, Reason: page.Form.Reason}, step)
+	if err == nil && len(page.Progress.Remaining) == 0 {
+		err = page.doForNewTenants(r, false)
+	}
 	if text, isMalformed := malformedInput(err); isMalformed {
 		page.Form.Objection = "The " + text + "."
 		return page.response(http.StatusBadRequest), nil

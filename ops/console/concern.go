@@ -117,15 +117,18 @@ func (d *diagnosis) checkPause() error {
 	if g.Tenants > 1 {
 		f.Headline = "Paused in " + count(g.paused, "tenant", "tenants")
 	}
+	if g.paused < g.Tenants {
+		f.Headline = g.PauseLabel()
+		f.Advice = "No job of a paused tenant begins until somebody resumes it. The other tenants' jobs go on."
+	}
 	for _, p := range g.urgent {
 		if p.Paused && f.Note == "" { // it says who has paused it, and why
 			f.Note = g.noteOf(p)
 		}
 	}
 	if d.operator.MayAct {
-		resume := g.pauseButton()
-		resume.IsPrimary = true
-		f.Buttons = append(f.Buttons, resume)
+		f.Buttons = g.pauseButtons()
+		f.Buttons[0].IsPrimary = true
 	}
 	d.add(f)
 	return nil

@@ -48,6 +48,7 @@ type overviewPage struct {
 	Urgent   int // groups
 	Concerns []concern
 	Storage  []storage.Concern
+	Pauses   []kindPause
 	Hour     *hourCard // nil if the page has no job kinds
 	Sections []section // only of the kinds that the store has
 	Pager    pager
@@ -125,6 +126,12 @@ func showOverview(r *request) (response, error) {
 	data.Concerns, err = r.concerns(all, overview.Now)
 	if err != nil {
 		return response{}, err
+	}
+	if kind == "" || kind == ops.TriggerPlace {
+		data.Pauses, err = r.kindPauses(name)
+		if err != nil {
+			return response{}, err
+		}
 	}
 	isWholeStore := !data.IsPart && !r.store.hasTenant()
 	if isWholeStore {

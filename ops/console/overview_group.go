@@ -28,11 +28,13 @@ type group struct {
 
 	HasStreak bool // its latest flows have all failed
 
-	scopes []countersign.Scope // of its places
-	noted  ops.Place           // the first place whose note has more than counts
-	paused int                 // places
-	urgent []ops.Place         // those that need attention
-	late   []ops.Place         // of these, those whose work does not get its turn. Their Since is never a first failure
+	scopes      []countersign.Scope // of its places
+	noted       ops.Place           // the first place whose note has more than counts
+	isWholeKind bool                // it is not the row of one tenant among others
+
+	paused int         // places
+	urgent []ops.Place // those that need attention
+	late   []ops.Place // of these, those whose work does not get its turn. Their Since is never a first failure
 }
 
 // groups returns the places of a kind. Those that need attention come first, and the others keep their order while the page is open.
@@ -44,7 +46,7 @@ func (r *request) groups(words placeKind, o ops.Overview, urgent map[ops.Place]b
 		}
 		if byTenant || len(groups) == 0 || groups[len(groups)-1].Name != p.Name {
 			first := ops.Place{Kind: p.Kind, Name: p.Name, Scope: p.Scope, Sequence: p.Sequence, Subject: p.Subject}
-			groups = append(groups, &group{Place: first, words: words, Tone: good})
+			groups = append(groups, &group{Place: first, words: words, Tone: good, isWholeKind: !byTenant && !r.store.hasTenant()})
 		}
 		groups[len(groups)-1].add(p, o.Now, r.maxAge, urgent[p])
 	}
@@ -59,7 +61,7 @@ func (r *request) groups(words placeKind, o ops.Overview, urgent map[ops.Place]b
 			g.Buttons = append(g.Buttons, button{Label: "Limits", URL: g.limitsURL()})
 		}
 		if g.Kind == ops.TriggerPlace && r.operator.MayAct {
-			g.Buttons = append(g.Buttons, g.pauseButton())
+			g.Buttons = append(g.Buttons, g.pauseButtons()...)
 		}
 	}
 	slices.SortStableFunc(groups, compareUrgency)
@@ -322,14 +324,29 @@ func (g *group) limitsURL() string {
 	return limitsLink(g.Subject)
 }
 
-func (g *group) pauseButton() button {
-	action := ops.Pause
-	if g.Paused {
-		action = ops.Resume
+// PauseLabel says in how many of its tenants a job kind is paused.
+func (g *group) PauseLabel() string {
+	if g.paused == g.Tenants {
+		return "Paused"
 	}
+	return "Paused in " + formatCount(g.paused, false) + " of " + count(g.Tenants, "tenant", "tenants")
+}
+
+// pauseButtons has Resume first. A kind that is paused in some of its tenants gets both.
+func (g *group) pauseButtons() (buttons []button) {
+	if g.paused > 0 {
+		buttons = append(buttons, g.pauseButton(ops.Resume))
+	}
+	if g.paused < g.Tenants {
+		buttons = append(buttons, g.pauseButton(ops.Pause))
+	}
+	return buttons
+}
+
+func (g *group) pauseButton(action ops.Action) button {
 	b := button{Label: verbs[action].Label, URL: actionLink(g.Subject, action)}
-	if g.Tenants > 1 {
-		b.URL = bulkLink(ops.Filter{Kind: countersign.TriggerSubject, Name: inspect.ExactName(g.Name)}, action)
+	if g.Tenants > 1 || (action == ops.Pause && g.isWholeKind && g.Scope != countersign.DefaultScope()) {
+		b.URL = allTenantsLink(g.Name, action)
 	}
 	return b
 }

@@ -94,8 +94,7 @@ func TestListGivesAdviceOnceForEachState(t *testing.T) {
 	}
 	s.run(s.trial, "")
 	form := s.ann.get("?page=list&kind=trigger&name=trial").click("Pause")
-	assert.Contains(t, form.text(), "tenants that have had no job of the kind")
-	assert.Contains(t, form.submit("reason", "outage").text(), "tenants that have had no job of the kind")
+	form.submit("reason", "outage")
 
 	text := s.ann.get("?page=list&kind=job&state=waiting").text()
 	const paused = "Each job: Its job kind is paused"

@@ -11,7 +11,6 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
-	"github.com/countersign/countersign/ops/internal/actionrule"
 	"github.com/countersign/countersign/ops/internal/digest"
 )
 
@@ -136,9 +135,6 @@ func showStory(r *request) (response, error) {
 
 // caveatOf returns what an action that was just done may fail to bring about, or "".
 func caveatOf(action ops.Action, item ops.Item) string {
-	if action == ops.Pause {
-		return actionrule.PauseWarning
-	}
 	if action == ops.Undo {
 		return item.UndoWarning
 	}

@@ -130,7 +130,7 @@ func TestBackfillCostsAFinishedStoreOneRead(t *testing.T) {
 	s.addIdleTenants(40)
 	s.meter.claimCost = claimCost{}
 	require.NoError(t, engine.Initialise(t.Context(), s.Store))
-	assert.Equal(t, claimCost{rows: 4, calls: 2}, s.meter.claimCost, "the id and the position")
+	assert.Equal(t, claimCost{rows: 6, calls: 2}, s.meter.claimCost, "the id and the position")
 }
 
 func TestBackfillStepsOverFinishedJobs(t *testing.T) {

@@ -74,7 +74,7 @@ func tenant(n int) countersign.Scope {
 }
 
 func newJobShop(t *testing.T) *jobShop {
-	base := memory.New()
+	base := usedStore(t)
 	s := &jobShop{T: t, base: base, meter: &claimMeter{Driver: engine.DriverOf(base.Store)}}
 	s.Store = engine.New(s.meter, engine.Options{BusyTimeout: time.Minute})
 	s.register("a", "b")

@@ -117,6 +117,7 @@ func (p *txPort) LockMessages(ctx context.Context, req messagelock.Request) ([]o
 
 // operations are the same for a store and a transaction.
 type operations struct {
+	jobs.KindPauses
 	db     driver.Driver
 	sealer *seal.Sealer
 	ledger *Ledger

@@ -43,7 +43,7 @@ func (c *pollCounter) Read(ctx context.Context, reads ...*driver.Read) error {
 // What a claim reads is also what a relay keeps in memory.
 func TestClaimBehindABacklogReadsNoMoreIfItGrows(t *testing.T) {
 	rowsBehind := func(backlog int) int {
-		c := &pollCounter{Driver: engine.DriverOf(memory.New().Store)}
+		c := &pollCounter{Driver: engine.DriverOf(usedStore(t).Store)}
 		db := engine.New(c, engine.Options{BusyTimeout: time.Minute})
 		commitOwnersOfKind(t, db, "hook", backlog)
 		commitOwnersOfKind(t, db, "mail", 3)

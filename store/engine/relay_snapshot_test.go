@@ -268,7 +268,7 @@ func TestNothingElseWaitsBesideAnOldSnapshot(t *testing.T) {
 
 func TestClaimReadsNoMoreWithTenTimesTheKinds(t *testing.T) {
 	cost := func(kinds int, request relay.ClaimEffects, isListed bool) int {
-		c := &pollCounter{Driver: engine.DriverOf(memory.New().Store)}
+		c := &pollCounter{Driver: engine.DriverOf(usedStore(t).Store)}
 		db := engine.New(c, engine.Options{BusyTimeout: time.Minute})
 		for n := range kinds {
 			kind := fmt.Sprint("kind", n)

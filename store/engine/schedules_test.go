@@ -44,7 +44,7 @@ func setSchedule(t *testing.T, db occurrence.Schedules, s occurrence.Schedule) {
 func TestTriggerIsRenamedWhileAWorkerTicks(t *testing.T) {
 	for recorded := range 2 {
 		synctest.Test(t, func(t *testing.T) {
-			deployed := memory.New()
+			deployed := usedStore(t)
 			hourly := occurrence.Schedule{ID: "s", Trigger: "old", Cron: "@hourly"}
 			setSchedule(t, engine.New(engine.DriverOf(deployed.Store), engine.Options{BusyTimeout: time.Minute}), hourly)
 			time.Sleep(90 * time.Minute)

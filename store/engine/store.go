@@ -195,7 +195,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		base:         base,
 	}
 	s.Retention = prune.New(h, s.Ledger)
-	*p = storePort{operations{h.DB, sealer, s.Ledger, s.Queues, s.Relays}, s, opts.Connections}
+	*p = storePort{operations{jobs.KindPausesOf(s.Queues), h.DB, sealer, s.Ledger, s.Queues, s.Relays}, s, opts.Connections}
 	return s
 }
 

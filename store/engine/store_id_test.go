@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
@@ -13,6 +14,15 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
+
+// usedStore returns an empty store whose id is in use, so that no request makes or checks it.
+func usedStore(t *testing.T) *memory.Store {
+	t.Helper()
+	db := memory.New()
+	require.NoError(t, claimMessages(t.Context(), db))
+	damage(t, db, "store", map[string]any{"name": "id is unused"}, nil)
+	return db
+}
 
 func propertiesOf(t *testing.T, db *memory.Store) (names []string) {
 	t.Helper()
@@ -29,7 +39,7 @@ func propertiesOf(t *testing.T, db *memory.Store) (names []string) {
 }
 
 func anotherProcess(db *memory.Store) engine.Store {
-	return engine.New(engine.DriverOf(db.Store), engine.Options{})
+	return engine.New(engine.DriverOf(db.Store), engine.Options{BusyTimeout: time.Minute})
 }
 
 func sendOne(ctx context.Context, db store.Backend) error {
@@ -76,7 +86,7 @@ func TestRolledBackIDIsMadeAgain(t *testing.T) {
 
 func TestServerMakesTheIDBesideTheCallersTransaction(t *testing.T) {
 	own, callers := memory.New(), memory.New() // two databases show where each row goes
-	server := engine.New(engine.DriverOf(own.Store), engine.Options{Remote: true})
+	server := engine.New(engine.DriverOf(own.Store), engine.Options{BusyTimeout: time.Minute, Remote: true})
 	tx, _ := engine.Join(server, engine.DriverOf(callers.Store), nil)
 	require.NoError(t, sendOne(t.Context(), tx))
 	require.NoError(t, claimMessages(t.Context(), tx))

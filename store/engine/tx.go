@@ -84,7 +84,7 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 		carrier:      port.Carry(p),
 		telemetry:    h.Telemetry,
 	}
-	*p = txPort{operations: operations{h.DB, sealer, tx.Ledger, queues, tx.Relays}, tx: tx}
+	*p = txPort{operations: operations{jobs.KindPausesOf(queues), h.DB, sealer, tx.Ledger, queues, tx.Relays}, tx: tx}
 	p.guard, _ = db.(*guard)
 	p.savepoints = savepoint.NewStack(savepointerOf(db), settlement)
 	return tx, func() {

@@ -19,6 +19,7 @@ type Port interface {
 	Eraser
 	NewJobs
 	Labels
+	KindPauses
 
 	// NewReader returns a reader for one look at the store.
 	NewReader() Reader

@@ -40,9 +40,16 @@ const CompensationWarning = "Your application may have compensated for the faile
 const ReopenWarning = CompensationWarning +
 	" A retry only reopens the record: afterwards, replay its dead letter, send the message again, or retry its job."
 
-// PauseWarning belongs in each form and each answer for a pause. A pause is stored with the job kind of one tenant.
-const PauseWarning = "A pause holds for one tenant. " +
-	"Even pausing all job kinds misses the tenants that have had no job of the kind yet, so their jobs still begin."
+// NewTenantsNote says what a pause or a resume of all tenants does to so many job kinds, or is empty.
+func NewTenantsNote(a model.Action, kinds int) string {
+	switch {
+	case kinds == 0:
+		return ""
+	case a == model.Pause:
+		return "The pause also holds for each tenant that gets its first such job later, until any resume of that kind."
+	}
+	return "This also ends the pause for new tenants."
+}
 
 // NeedsStateFilter reports whether a bulk action takes an item only if its filter names a state. A flow that needs attention without
 // being held may be running well, and one cancellation frees a whole deadlock. A job in doubt needs a decision about its call first.

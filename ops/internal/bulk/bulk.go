@@ -81,6 +81,8 @@ func doOne(ctx context.Context, v *record.View, d model.Decision, seen model.Ite
 	switch {
 	case err != nil:
 		return seen, err
+	case d.Action == model.Resume && seen.Seen == record.SeenOfInheritedPause && now.State == record.StateActive:
+		return now, nil // the resume of an earlier item has ended its pause
 	case d.Action == model.Run && hasNoDelayLeft(seen, now, v.Now):
 		return now, decision.NotOffered(model.Run, model.Item{Note: "Its next attempt is due or under way already, so there is no delay to end."})
 	case hasChanged(d, seen, now):

@@ -10,10 +10,14 @@ import (
 	"github.com/countersign/countersign/internal/operating/ratetext"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/trigger"
 )
+
+// SeenOfInheritedPause is the token of a job kind whose pause ends with a resume in any tenant.
+const SeenOfInheritedPause = "inherited"
 
 // TriggerItem returns the item of a job kind in one queue.
 func TriggerItem(scope countersign.Scope, t occurrence.TriggerStatus) model.Item {
@@ -36,6 +40,9 @@ func TriggerItem(scope countersign.Scope, t occurrence.TriggerStatus) model.Item
 		i.State = StatePaused
 		i.Since = t.Settings.Paused.At
 		i.Actions = []model.Action{model.Resume}
+	}
+	if reserved.IsInheritedPause(t.Settings.Paused.Operator) {
+		i.Seen = SeenOfInheritedPause
 	}
 	return i
 }

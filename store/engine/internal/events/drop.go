@@ -120,7 +120,7 @@ func drop(ctx context.Context, tx driver.Tx, ns countersign.Namespace) (dropped 
 		return dropped, err
 	}
 	for q := range queue.Each { // before the receipts: a job that exists can still store a step
-		occurrences, err := jobs.DropQueue(ctx, tx, q.Key)
+		occurrences, err := jobs.DropQueue(ctx, tx, q.EventStore, q.Key)
 		if err != nil {
 			return dropped, err
 		}

@@ -153,7 +153,7 @@ func (in *inspector) ListUnpaused(ctx context.Context, scope countersign.Scope) 
 		return nil, err
 	}
 	for row := range read.Each {
-		if row.OwnSettings().Paused.Operator == "" {
+		if row.OwnSettings().Paused.Operator == "" || jobqueue.HasInheritedPause(row) { // any resume would end that
 			triggers = append(triggers, row.Trigger)
 		}
 	}

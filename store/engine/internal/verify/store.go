@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/storeid"
 )
@@ -26,6 +27,20 @@ func (v *verifier) property(row schema.PropertyRow) {
 	v.worker(row)
 	v.replayMark(row)
 	v.latestRefusal(row)
+	v.kindPause(row)
+}
+
+// kindPause verifies a property of the store, if it is the pause of a job kind for new tenants.
+func (v *verifier) kindPause(row schema.PropertyRow) {
+	if !strings.HasPrefix(row.Name, jobqueue.KindPausePrefix) {
+		return
+	}
+	v.looked()
+	p, err := jobqueue.DecodeKindPause(row)
+	isOwn := row.Name == jobqueue.KindPauseProperty(jobqueue.TriggerKey{EventStore: p.EventStore, ID: p.Trigger})
+	if err != nil || !isOwn || p.Operator == "" || p.Since.IsZero() {
+		v.wrong(0, "trigger_settings", fmt.Sprintf("property %q", row.Name), "it is not the pause of its job kind")
+	}
 }
 
 // worker verifies a property of the store, if it is the row of a remote worker or of a process.

@@ -52,7 +52,7 @@ func (l Leaser) ClaimDue(ctx context.Context, req occurrence.ClaimOccurrences, w
 	defer s.RestoreStalled()
 	var locked error
 	for {
-		batches, err := s.NextBatches(ctx)
+		batches, err := l.nextBatches(ctx, s, req.Scope.EventStore)
 		if err != nil {
 			return nil, 0, err
 		}
@@ -88,6 +88,22 @@ func (l Leaser) ClaimDue(ctx context.Context, req occurrence.ClaimOccurrences, w
 			locked = ErrTriggerLocked
 		}
 		c.noteEmpty(s)
+	}
+}
+
+// nextBatches is [search.Search.NextBatches]. It also clears the inherited pauses that have outlasted their kind's.
+func (l Leaser) nextBatches(ctx context.Context, s *search.Search, eventStore string) ([]search.Batch, error) {
+	for {
+		batches, err := s.NextBatches(ctx)
+		if err != nil || len(s.Inherited) == 0 {
+			return batches, err
+		}
+		isCleared, err := jobqueue.ClearEndedPauses(ctx, l.Handle.DB, eventStore, s.Inherited)
+		s.Inherited = nil
+		if err != nil || !isCleared {
+			return batches, err
+		}
+		s.Restart()
 	}
 }
 

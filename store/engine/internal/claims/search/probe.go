@@ -232,6 +232,9 @@ func (s *Search) noteProbe(view jobqueue.View, p probe, found []schema.Occurrenc
 		} else {
 			s.Obstacles.NoteFull(jobhost.Limit{Scope: view.Scopes[t.Queue], Trigger: t.Trigger}, untilToken)
 			s.SetAside(key)
+			if jobqueue.HasInheritedPause(t) {
+				s.Inherited = append(s.Inherited, t)
+			}
 			if lane.Live >= lane.Settings.LiveLeases && lane.Settings.Paused.At.IsZero() {
 				s.Full = append(s.Full, FullTrigger{t, own[key]})
 			}

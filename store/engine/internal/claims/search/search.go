@@ -45,6 +45,9 @@ type Search struct {
 	stalled []ListedTrigger
 	// draft is used only in a large scope.
 	draft blockadeDraft
+	// Inherited are the triggers with due jobs that probes have found with an inherited pause.
+	Inherited []schema.QueueTriggerRow
+
 	// Full are the triggers that probes have found at their concurrency.
 	Full []FullTrigger
 	// Obstacles are for the report to the worker.
