@@ -96,6 +96,8 @@ func appendWord(out []byte, before, word, rest string) []byte {
 		return appendPlaceholder(out)
 	case !isID(word):
 		return append(out, word...)
+	case isSMTPReply(before, word, rest): // 450 is tried again, and 550 is final
+		return append(out, word[:smtpCodeLen]...)
 	case isHTTPStatus(before, word, rest):
 		// 404 and 429 need different repairs, but one outage gives 502, 503 and 504 by turns.
 		if word[0] == '5' {
