@@ -24,6 +24,10 @@ type WakeOccurrence struct {
 	Operator string // who decides it, for the audit log; empty if no person does
 	Reason   string
 
+	// KeepSleep refuses the request for a job that sleeps between two steps. The error matches
+	// [countersign.ErrRefused].
+	KeepSleep bool
+
 	DryRun port.Flag `json:"-"` // set by package ops in a transaction that it will roll back; leave it as it is
 }
 

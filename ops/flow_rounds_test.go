@@ -322,7 +322,7 @@ func (s *flowShop) startInSecondRound(id string) countersign.Subject {
 func TestActsWorkInALaterRound(t *testing.T) {
 	s := newFlowShop(t, inSecondRound(byInput))
 	sleeps := s.startInSecondRound("sleeps")
-	require.NoError(t, s.do(sleeps, ops.Decision{Action: ops.Run}))
+	require.NoError(t, s.do(sleeps, ops.Decision{Action: ops.Run, Seen: s.item(sleeps).Seen}))
 	assert.Equal(t, "completed", s.item(sleeps).State)
 
 	stuck := s.startInSecondRound("stuck")

@@ -382,7 +382,7 @@ func TestOperatorGivesAStepItsOutcome(t *testing.T) {
 		require.NoError(t, s.do(subject, ops.Decision{Action: ops.GiveOutcome, Step: "ship", Result: `"dry"`, DryRun: true}))
 		require.NoError(t, s.do(subject, ops.Decision{Action: ops.GiveOutcome, Step: "ship", Result: "7"}))
 		assert.Equal(t, []ops.OpenStep{{Name: "ship", Round: 1}}, show(t, s.db, subject).OpenSteps, "7 is no string")
-		require.NoError(t, s.do(subject, ops.Decision{Action: ops.GiveOutcome, Step: "ship", Result: `"label"`}))
+		require.NoError(t, s.do(subject, ops.Decision{Action: ops.GiveOutcome, Step: "ship", Result: `"label"`, Seen: s.item(subject).Seen}))
 		s.requireResult("stuck", "label")
 		assert.Contains(t, stages(show(t, s.db, subject)), "act outcome")
 	})

@@ -66,6 +66,7 @@ func TestStoryOfAJobWithSteps(t *testing.T) {
 		assert.Equal(t, "pick 7", s.Items[2].Title)
 		run := decide(ops.Run)
 		run.Subject = job
+		run.Seen = s.Items[0].Seen
 		_, err := ops.Do(ctx, db, run)
 		require.NoError(t, err)
 

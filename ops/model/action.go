@@ -37,7 +37,8 @@ type Decision struct {
 	Reason   string // required
 
 	// Seen is that of the [Item] that the operator has looked at. It is required to skip an event of a partition and to decide about a delivery,
-	// because these can change at any time. For a job or an effect, and for [Replay] and [Withdraw], it is optional.
+	// because these can change at any time. [Run] needs it to end a sleep, and [GiveOutcome] to replace a different
+	// outcome: without it, they are refused. Otherwise it is optional.
 	//
 	// A job or an effect that was retrying is still as it was seen after further failures: for [Run] whatever their errors are, and for
 	// [Cancel], [Undo] and [Abort] if its error is in the same group and no attempt is under way. A stored step, a
@@ -64,6 +65,10 @@ type Decision struct {
 	Result  string // as JSON
 	Failure string // the name that flow.NewError has got, so that errors.Is finds it in the handler
 	Round   int    // that of the [OpenStep]. The outcome is refused if the flow is in another round. 0 is whatever round it is in
+
+	// KeepOutcomes makes [GiveOutcome] refuse to replace a different outcome, in spite of Seen. Set it for ops.DoAll
+	// if nobody has looked at the items.
+	KeepOutcomes bool
 
 	// These are for [Signal]. The store does not know the type of a signal, so a value that does not fit holds the flow when it takes it.
 	Signal string // the name that flow.NewSignal has got

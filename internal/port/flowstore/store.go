@@ -288,7 +288,7 @@ type GiveOutcome struct {
 	Reason  string
 
 	// HeldSince is that of the job as the operator has seen it, or zero. Each outcome changes it, so the request
-	// replaces no outcome that was given since.
+	// replaces no outcome that was given since. If it is zero, the request replaces no different outcome at all.
 	HeldSince time.Time
 }
 

@@ -56,19 +56,6 @@ func settleJob(ctx context.Context, v *record.View, d model.Decision, names []st
 	return err
 }
 
-func runJob(ctx context.Context, v *record.View, d model.Decision, names []string) error {
-	waker, ok := v.DB.(occurrence.Waker)
-	if !ok {
-		return record.Unsupported(v.DB, "WakeOccurrence")
-	}
-	job, err := v.RequireJob(ctx, names[0])
-	if err != nil {
-		return err
-	}
-	_, err = waker.WakeOccurrence(ctx, occurrence.WakeOccurrence{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: dryRunOf(d)})
-	return err
-}
-
 func resolveEffect(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	resolve := v.DB.RetryParked
 	if d.Action == model.Skip {

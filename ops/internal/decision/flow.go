@@ -87,7 +87,7 @@ func giveOutcome(ctx context.Context, v *record.View, d model.Decision, names []
 		return &notOfferedError{d.Action, model.Item{Note: "The flow is running, and may be about to store the outcome itself. Try again when it waits."}}
 	}
 	req := flowstore.GiveOutcome{Flow: f.ref, Step: d.Step, Round: d.Round, Outcome: flowstore.Outcome{Operator: d.Operator}, Reason: d.Reason}
-	if d.Seen != "" {
+	if d.Seen != "" && !d.KeepOutcomes {
 		// A colleague's outcome can commit at any moment. This check shows that f.job has the time that the operator
 		// has seen, and the store compares that time again in its transaction.
 		if err := checkSeen(ctx, v, d); err != nil {

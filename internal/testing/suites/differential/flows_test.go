@@ -196,7 +196,8 @@ func (p *flowPlay) operate(ref flow.Ref[string]) {
 	case "retry":
 		_, err = p.db.RetryQuarantined(ctx, occurrence.RetryQuarantined(act))
 	case "wake":
-		_, err = p.db.(occurrence.Waker).WakeOccurrence(ctx, occurrence.WakeOccurrence(act))
+		wake := occurrence.WakeOccurrence{Scope: act.Scope, ID: act.ID, Operator: act.Operator, Reason: act.Reason}
+		_, err = p.db.(occurrence.Waker).WakeOccurrence(ctx, wake)
 	case "abort":
 		_, err = p.db.CancelOccurrence(ctx, act)
 	case "erase":

@@ -2,11 +2,13 @@ package jobs
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
@@ -81,7 +83,12 @@ func (q *Queues) noteFlowStart(record occurrence.Record, result occurrence.Recor
 // decideWake lets an operator who runs a held flow now retry it. Otherwise it would only be held again.
 func decideWake(i queuerules.Item, req occurrence.WakeOccurrence, now time.Time) (queuerules.Decision, error) {
 	if isHeldFlow(i) {
-		return queuerules.DecideRetry(i, occurrence.RetryQuarantined(req), now)
+		retry := occurrence.RetryQuarantined{Scope: req.Scope, ID: req.ID, Operator: req.Operator, Reason: req.Reason}
+		return queuerules.DecideRetry(i, retry, now)
+	}
+	isAsleep := i.State == occurrence.Waiting && i.WaitReason == string(jobwait.Sleeping) && i.DueAt.After(now)
+	if req.KeepSleep && isAsleep {
+		return queuerules.Decision{Item: i}, fmt.Errorf("%w: job %s has begun to sleep", countersign.ErrRefused, i.ID)
 	}
 	return queuerules.DecideWake(i, now)
 }
