@@ -60,6 +60,11 @@ func Locate(ctx context.Context, db store.Backend, text string, o LocateOptions)
 	if err != nil {
 		return Location{}, err
 	}
+	if o.Payloads {
+		if err := v.AddErrorTexts(ctx, result.Items); err != nil {
+			return Location{}, err
+		}
+	}
 	matches := slices.Clip(result.Items[:result.Matches])
 	found := Location{Matches: matches, Similar: result.Items[result.Matches:], HasMore: result.HasMore, IsPartial: v.IsKeyPartial, Note: result.Note}
 	if len(matches) == 0 || slices.ContainsFunc(matches, record.IsSetting) {

@@ -167,7 +167,7 @@ func (o *randomOrder[T, S]) run(t *testing.T) {
 		o.Advance(time.Hour)
 		countersigntest.Work(t, worker)
 		call, _, _ := strings.Cut(calls[0].Title, " of ")
-		o.expect(call+" absent", call+" attempted")
+		o.expect(call+" called", call+" absent", call+" called again", call+" attempted")
 	}
 
 	claimed, err := o.db.ClaimEffects(ctx, relay.ClaimEffects{Relay: "r"})
@@ -197,6 +197,8 @@ func factsOf(t *testing.T, s ops.Story) map[string]int {
 		switch {
 		case e.StepLabel != "":
 			fact = e.StepLabel
+		case e.What == "called" && strings.HasPrefix(e.Detail, "again"):
+			fact += " again"
 		case e.What == "handled":
 			fact = "handled " + strings.TrimPrefix(e.Detail, "now at position ")
 		case e.What == "event":

@@ -2,12 +2,15 @@ package command
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/operating/printable"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/digest"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 var findCommand = command{
@@ -30,6 +33,11 @@ func find(ctx context.Context, c *call) (bool, error) {
 	if err != nil {
 		return false, err
 	}
+	if len(all) == 0 {
+		if err := c.noteDataSubject(ctx, c.args[0]); err != nil {
+			return false, err
+		}
+	}
 	if !c.json {
 		err := c.printItems(all)
 		for _, s := range stories {
@@ -48,6 +56,19 @@ func find(ctx context.Context, c *call) (bool, error) {
 		}
 	}
 	return false, nil
+}
+
+// noteDataSubject says so if a text that is no id is the data subject of some records.
+func (c *call) noteDataSubject(ctx context.Context, text string) error {
+	found, err := ops.EraseDataSubject(ctx, c.db, ops.Decision{DryRun: true}, text, nil)
+	if errors.Is(err, countersign.ErrMalformed) || errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
+	if n := digest.CountRecords(found); n > 0 {
+		c.note("it is no id, but the data subject of " + wording.Plural(n, "record") + ". To count them by their kinds:")
+		c.note("  " + c.line("erase", "-dry-run", "-data-subject="+text))
+	}
+	return err
 }
 
 // noteVerdict prints a verdict beside the output, because scripts read each line of the table as a record.

@@ -7,14 +7,14 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/actionrule"
 )
 
 // mostUndosChecked is how many flows of a bulk undo get a warning of their own. Each takes a whole story to read.
 const mostUndosChecked = 50
 
 // possibleUndoWarning is for a flow whose history was not read.
-const possibleUndoWarning = "A flow is not undone if an irreversible step is under way and succeeds, " +
-	"and a held flow can stay held. show tells whether that applies."
+const possibleUndoWarning = actionrule.PossibleUndoWarning + " show tells whether that applies."
 
 // readUndoWarning returns the [ops.Item].UndoWarning of a flow. A failed read must neither stop the undo nor look like
 // good news, so it gives the general warning.

@@ -48,6 +48,7 @@ type progress struct {
 	Done, Changed, Refused int
 	LeftAlone              []leftAlone `json:"Explained"` // the first that were changed or refused; "LeftAlone" has another type in older forms
 	Remaining              []ops.Item
+	UndoRisk               undoRisk `json:",omitzero"`
 }
 
 // A leftAlone is a record that the action has not touched.

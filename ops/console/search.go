@@ -2,10 +2,12 @@ package console
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/countersign/countersign/internal/operating/pasted"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/digest"
 	"github.com/countersign/countersign/ops/internal/shell"
 )
 
@@ -21,6 +23,7 @@ type searchPage struct {
 	FindArgument    string // the text as a word of a shell, if the search has not looked at all jobs
 	EraseURL        string
 	EraseSubjectURL string
+	SubjectRecords  int // that carry the text as their data subject, if it is the id of none
 }
 
 func showSearch(r *request) (response, error) {
@@ -49,6 +52,12 @@ func showSearch(r *request) (response, error) {
 		}
 	}
 	data.Records = r.rows(listed)
+	if len(found.Matches) == 0 {
+		data.SubjectRecords, err = r.store.countOfDataSubject(r.Context(), id)
+		if err != nil {
+			return response{}, err
+		}
+	}
 	data.HasMore = found.HasMore
 	data.Note = found.Note
 	if found.IsPartial {
@@ -59,6 +68,18 @@ func showSearch(r *request) (response, error) {
 		data.EraseSubjectURL = subjectErasureLink(id)
 	}
 	return res, nil
+}
+
+// countOfDataSubject counts the records that carry a data subject. It is 0 for a text that can't be one, and for a
+// console that does not show the whole store.
+func (s operatorStore) countOfDataSubject(ctx context.Context, subject string) (int, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
+	found, err := ops.EraseDataSubject(ctx, s.shown, ops.Decision{DryRun: true}, subject, nil)
+	if _, isNoSubject := malformedInput(err); isNoSubject || errors.Is(err, errors.ErrUnsupported) {
+		return 0, nil
+	}
+	return digest.CountRecords(found), err
 }
 
 func (s operatorStore) locate(ctx context.Context, text string, shown ops.ShowOptions) (ops.Location, error) {

@@ -118,3 +118,14 @@ func TestOutboxMessageShowsItsCauseAndItsTenant(t *testing.T) {
 		assert.Regexp(t, `tenant\s+acme\s*sent by\s+place msg-1`, ann.get(query).text())
 	}
 }
+
+func TestSearchKnowsADataSubject(t *testing.T) {
+	db := memory.New()
+	require.NoError(t, relay.Send(countersign.WithDataSubject(t.Context(), "ada"), db, relay.Message{Kind: "mail", ID: "1"}))
+	ann := newClient(t, db, "ann")
+	found := ann.search("ada")
+	assert.Contains(t, found.text(), "ada is the data subject of 1 record")
+	assert.NotContains(t, found.text(), "Nothing is called")
+	assert.NotContains(t, found.html, "page=erase", "ann may not erase")
+	assert.Contains(t, ann.search("bob").text(), "Nothing is called bob")
+}

@@ -179,11 +179,12 @@ func (r *request) storyPage(story ops.Story, hasHeading bool) storyPage {
 
 // callOf returns how the other system knows a call of a story, or "".
 func callOf(story ops.Story, call countersign.Subject) string {
-	at := slices.IndexFunc(story.Entries, func(e ops.Entry) bool { return e.Subject == call && e.What == "called" })
-	if at < 0 {
-		return ""
+	for _, e := range slices.Backward(story.Entries) {
+		if e.Subject == call && e.What == "called" {
+			return e.Detail
+		}
 	}
-	return story.Entries[at].Detail
+	return ""
 }
 
 // timeline returns what has happened, and then what is planned. A plan can be overdue, and so older than the last entry.

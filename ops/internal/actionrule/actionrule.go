@@ -36,6 +36,10 @@ func ReopensByReplay(i model.Item, a model.Action) bool { return a == model.Repl
 const CompensationWarning = "Your application may have compensated for the failed message, or may have sent it again under a new key. " +
 	"Check that first, or a customer can be charged twice."
 
+// PossibleUndoWarning stands in for the UndoWarning of a flow whose history was not read.
+const PossibleUndoWarning = "A flow is not undone if an irreversible step is under way and succeeds, " +
+	"and a held flow can stay held."
+
 // ReopenWarning belongs in each preview of a retry that reopens a delivery.
 const ReopenWarning = CompensationWarning +
 	" A retry only reopens the record: afterwards, replay its dead letter, send the message again, or retry its job."

@@ -16,9 +16,9 @@ import (
 
 // These notes explain an error that has only a type.
 const (
-	noteOfTypeName  = "Only the type of the error is stored, because it was not marked with ack.Safe."
-	noteOfErrorText = "The text of its error is shown together with the payload. " +
-		"If it is missing there, set ack.Options.StoreErrorText in the consumer."
+	noteOfTypeName   = "Only the type of the error is stored, because it was not marked with ack.Safe."
+	noteOfHiddenText = "The text of its error is shown together with the payload."
+	noteOfErrorText  = noteOfHiddenText + " If it is missing there, set ack.Options.StoreErrorText in the consumer."
 )
 
 // trailingTypeName matches the type of an error at the end of a reason. Its first group is the separator before it.
@@ -27,11 +27,30 @@ var trailingTypeName = regexp.MustCompile(`(^|: )\*\w+\.\w+( \(SQLSTATE \w+\))?$
 // AddErrorTexts completes the errors of the deliveries among items with the texts in their dead letters. Call it only
 // for an operator who may see payloads, and after filtering.
 func (v *View) AddErrorTexts(ctx context.Context, items []model.Item) error {
+	return v.visitErrorTexts(ctx, items, func(i *model.Item, text string) {
+		i.Error = WithErrorText(i.Error, text)
+		i.Note = withoutErrorNotes(i.Note)
+	})
+}
+
+// NoteErrorTexts is [View.AddErrorTexts] for an operator who may not see payloads. It only says that there is a text.
+func (v *View) NoteErrorTexts(ctx context.Context, items []model.Item) error {
+	return v.visitErrorTexts(ctx, items, func(i *model.Item, _ string) {
+		if rest := withoutErrorNotes(i.Note); rest != i.Note {
+			i.Note = rest
+			AddNote(i, noteOfHiddenText)
+		}
+	})
+}
+
+// visitErrorTexts calls visit for each delivery among items whose dead letter has the text of its error.
+func (v *View) visitErrorTexts(ctx context.Context, items []model.Item, visit func(i *model.Item, text string)) error {
 	var failed []*model.Item
 	var keys []string // of failed
 	for n, i := range items {
 		kind, names, err := i.Subject.Parse()
-		if err == nil && kind == countersign.DeliverySubject && i.Error != "" {
+		_, isCall := JobOfCall(i)
+		if err == nil && kind == countersign.DeliverySubject && i.Error != "" && !isCall {
 			failed = append(failed, &items[n])
 			keys = append(keys, names[0])
 		}
@@ -56,7 +75,9 @@ func (v *View) AddErrorTexts(ctx context.Context, items []model.Item) error {
 		return err
 	}
 	for n, i := range withLetter {
-		addErrorText(i, texts[n])
+		if texts[n] != "" {
+			visit(i, texts[n])
+		}
 	}
 	return nil
 }
@@ -66,7 +87,7 @@ func (v *View) AddErrorTexts(ctx context.Context, items []model.Item) error {
 func letterOf(i model.Item, ofKey deadletter.Reviews) (_ deadletter.Head, isFound bool) {
 	own := slices.DeleteFunc(slices.Clone(ofKey), func(r deadletter.Review) bool {
 		if i.Title == "" {
-			return r.Reason != i.Error
+			return !IsErrorOf(r.Head, i.Error)
 		}
 		return i.Title != r.Delivery && !strings.HasSuffix(i.Title, " "+r.Delivery)
 	})
@@ -76,16 +97,24 @@ func letterOf(i model.Item, ofKey deadletter.Reviews) (_ deadletter.Head, isFoun
 	return slices.MinFunc(own, compareRanks).Head, true
 }
 
-// addErrorText puts a text in place of the error's type, and removes the notes that say where to find it.
-func addErrorText(i *model.Item, text string) {
-	if text == "" {
-		return
-	}
-	if match := trailingTypeName.FindStringSubmatchIndex(i.Error); match != nil {
+// IsErrorOf reports whether a stored error is that of a letter. The letter's reason can have more words before it.
+func IsErrorOf(h deadletter.Head, stored string) bool {
+	return stored != "" && strings.HasSuffix(": "+h.Reason, ": "+stored)
+}
+
+// WithErrorText returns a stored error with a text in place of its type.
+func WithErrorText(stored, text string) string {
+	if match := trailingTypeName.FindStringSubmatchIndex(stored); match != nil {
 		endOfSeparator := match[3]
-		i.Error = i.Error[:endOfSeparator] + text
-	} else if !strings.Contains(i.Error, text) { // the reason has all of an error that was marked as safe
-		i.Error += ": " + text
+		return stored[:endOfSeparator] + text
 	}
-	i.Note = strings.NewReplacer(" "+noteOfTypeName, "", " "+noteOfErrorText, "").Replace(i.Note)
+	if strings.Contains(stored, text) { // the reason has all of an error that was marked as safe
+		return stored
+	}
+	return stored + ": " + text
+}
+
+// withoutErrorNotes removes the notes that explain why an error has only a type.
+func withoutErrorNotes(note string) string {
+	return strings.TrimPrefix(strings.NewReplacer(" "+noteOfTypeName, "", " "+noteOfErrorText, "").Replace(" "+note), " ")
 }

@@ -192,6 +192,9 @@ func (h *history) correctItem(i *model.Item) {
 		if h.isOvertaken() && h.job.State == occurrence.Cancelled && h.End != nil {
 			record.AddNote(i, "An irreversible step has overtaken its cancellation, so it has ended with its round, and nothing was undone.")
 		}
+		if h.isOvertaken() && h.job.State == occurrence.Completed {
+			record.AddNote(i, "An irreversible step has overtaken its cancellation, so it has gone on, and nothing was undone.")
+		}
 		if unread := len(h.Unread()); unread > 0 && h.Dismissed == nil && i.Unread == 0 { // an older release has ended it, so no list has it
 			record.DescribeUnread(i, unread)
 			i.Seen = ""

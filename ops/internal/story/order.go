@@ -47,6 +47,8 @@ func (c *collector) orderEntries(s model.Story) []model.Entry {
 			continue
 		case countersign.MessageSubject:
 			g.linkCommands(subject, r)
+		case countersign.DeliverySubject:
+			g.linkRepetition(r)
 		case countersign.JobSubject:
 			g.linkSteps(r, items[subject].Flow != "")
 			g.linkUndoing(r, g.entriesOf(items[subject].Cause))
@@ -294,6 +296,31 @@ func (g *causalGraph) linkActs(r *recordEntries) {
 			}
 		}
 		g.link(a, result)
+	}
+}
+
+// linkRepetition puts an act that lets a call or a message be tried again before that attempt. The attempt would
+// otherwise move up alone, to a step that was stamped before its first call. If the times are equal, one such act comes
+// between the first attempt and the latest.
+func (g *causalGraph) linkRepetition(r *recordEntries) {
+	first := slices.IndexFunc(r.own, func(n int) bool { return strings.HasPrefix(g.entries[n].Detail, firstTime) })
+	if first < 0 {
+		return
+	}
+	var previous time.Time
+	for _, a := range r.acts {
+		act := g.entries[a]
+		isRepetition := slices.Contains([]model.Action{model.Absent, model.Replay, model.Retry}, model.Action(act.What))
+		if !isRepetition || act.At.Equal(previous) {
+			continue
+		}
+		previous = act.At
+		g.link(r.own[first], a)
+		for _, n := range r.own[first+1:] {
+			if !g.entries[n].At.Before(act.At) {
+				g.link(a, n)
+			}
+		}
 	}
 }
 

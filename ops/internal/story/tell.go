@@ -149,20 +149,20 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 	}
 	t.item(d.Item)
 	s := d.Item.Subject
-	for _, refused := range d.Refused {
+	t.addRefusals(d.Refused)
+	r := d.Record
+	t.add(model.Entry{At: r.ReceivedAt, Subject: s, Stage: stageRequest, What: "received", Detail: fmt.Sprintf("%s since then, last as %s", wording.Plural(r.Deliveries, "time"), r.Delivery)})
+	t.add(model.Entry{At: r.KeySince, Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})
+	if hasEarlierAttempt(r) {
 		t.add(model.Entry{
-			At: refused.LastAt, Subject: s, Stage: stageRequest, What: "refused", By: refused.Delivery,
-			Detail: fmt.Sprintf("%s, %s", refused.Refusal, wording.Plural(refused.Count, "time")), Error: refused.Reason, Failed: true,
+			At: r.ReceivedAt, Subject: s, Stage: stageEffect, What: "attempted", Detail: firstTime + ", at this time or later", Failed: true,
 		})
 	}
+	t.addAttempt(r, stageEffect)
 	if err := t.addLetters(ctx, d.Letters); err != nil {
 		return relatives{}, err
 	}
 	t.addHandled(d.Item)
-	r := d.Record
-	t.add(model.Entry{At: r.ReceivedAt, Subject: s, Stage: stageRequest, What: "received", Detail: fmt.Sprintf("%s since then, last as %s", wording.Plural(r.Deliveries, "time"), r.Delivery)})
-	t.add(model.Entry{At: r.KeySince, Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})
-	t.addAttempt(r, stageEffect)
 	t.addEvidence(r)
 	related := relatives{cause: d.Item.Cause, from: r.ReceivedAt, until: r.EvidencedAt, id: record.JobOf(key)}
 	if r.Key == "" {
@@ -172,6 +172,12 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 		related.until = r.AcknowledgedAt
 	}
 	return related, nil
+}
+
+// hasEarlierAttempt reports whether a gate has made an attempt before its latest one. A replay or a retry resets the
+// number of attempts, but not that of denials.
+func hasEarlierAttempt(r ack.Record) bool {
+	return r.Attempts > 1 || r.Denials > 1 || r.Denials == 1 && !r.Denied && r.Attempts > 0
 }
 
 // addAttempt adds the latest attempt of a delivery, and its latest reservation. A later delivery reserves it again, also if it makes no
@@ -260,7 +266,7 @@ func (t *teller) tellUnanswered(ctx context.Context, handler, id string) (relati
 		return relatives{others: refusalsOf(handler, id)}, nil
 	}
 	if f.Attempts > 1 {
-		t.add(model.Entry{At: f.FirstAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: "for the first time", Failed: true})
+		t.add(model.Entry{At: f.FirstAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: firstTime, Failed: true})
 	}
 	t.add(model.Entry{At: f.LastAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: wording.Plural(f.Attempts, "time") + " so far", Error: f.Reason, Failed: true})
 	return relatives{others: refusalsOf(handler, id)}, nil

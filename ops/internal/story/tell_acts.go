@@ -27,6 +27,9 @@ func (t *teller) tellActs(ctx context.Context) error {
 			since = time.Time{} // it can be older than the entries
 		}
 	}
+	if t.hasLostBeginning {
+		since = time.Time{}
+	}
 	acts, err := t.readActs(ctx, since)
 	if err != nil {
 		return err

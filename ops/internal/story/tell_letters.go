@@ -3,10 +3,12 @@ package story
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/wording"
@@ -19,10 +21,45 @@ const whatMarkedForReplay = "marked for replay"
 // mostLetterBytes is how much of its letters a story reads before it stops.
 const mostLetterBytes = 16 << 20
 
+// addRefusals adds the first and the latest refusal of each delivery. The store has only the reason of the latest.
+func (t *teller) addRefusals(all []ack.RefusedDelivery) {
+	for _, r := range all {
+		e := model.Entry{Subject: record.DeliverySubject(r.Key), Stage: stageRequest, What: "refused", By: r.Delivery, Failed: true}
+		if r.Count > 1 || r.FirstAt.Before(r.LastAt) {
+			e.At = r.FirstAt
+			e.Detail = firstTime
+			t.add(e)
+		}
+		e.At = r.LastAt
+		e.Detail = fmt.Sprintf("%s, %s", r.Refusal, wording.Plural(r.Count, "time"))
+		e.Error = r.Reason
+		t.add(e)
+	}
+}
+
+// noteLostBeginning looks for operators in the whole audit log if a failed replay has left a letter no earlier time.
+func (t *teller) noteLostBeginning(h deadletter.Head) {
+	isEarlier := func(e model.Entry) bool { return e.Subject == record.DeliverySubject(h.Key) && e.At.Before(h.KeptAt) }
+	if record.HasFailedReplay(h) && !slices.ContainsFunc(t.story.Entries, isEarlier) {
+		t.hasLostBeginning = true
+	}
+}
+
+// completeErrors puts the text of a letter's error in place of its type, in the entries of the letter's delivery.
+func (t *teller) completeErrors(h deadletter.Head, text string) {
+	for n, e := range t.story.Entries {
+		isOwn := e.Subject == record.DeliverySubject(h.Key) && (e.By == h.Delivery || e.By == "")
+		if isOwn && record.IsErrorOf(h, e.Error) {
+			t.story.Entries[n].Error = record.WithErrorText(e.Error, text)
+		}
+	}
+}
+
 // addLetters adds the letters of a delivery. Their subjects and headers are payloads, like their bodies.
 func (t *teller) addLetters(ctx context.Context, letters deadletter.Reviews) error {
 	read := 0
 	for _, h := range letters {
+		t.noteLostBeginning(h.Head)
 		t.addMark(h.Mark)
 		kept := model.Entry{
 			At: h.KeptAt, Subject: record.DeliverySubject(h.Key), Stage: stageAcknowledgment, What: "dead letter", By: h.Delivery,
@@ -53,7 +90,7 @@ func (t *teller) addLetters(ctx context.Context, letters deadletter.Reviews) err
 		kept.Payload = content.Body
 		t.add(kept)
 		if content.ErrorText != "" {
-			t.add(model.Entry{At: kept.At, Subject: kept.Subject, Stage: kept.Stage, What: "last error", Error: content.ErrorText, Failed: true})
+			t.completeErrors(h.Head, content.ErrorText)
 		}
 		if headers := formatHeaders(content); len(headers) > 0 {
 			t.add(model.Entry{At: kept.At, Subject: kept.Subject, Stage: kept.Stage, What: "headers", Payload: headers})

@@ -72,7 +72,14 @@ func (t *teller) addCall(d record.Delivery) {
 	r := d.Record
 	r.Reason = d.Item.Error // that of the ledger is redacted
 	s := record.DeliverySubject(r.Key)
-	t.add(model.Entry{At: cmp.Or(r.KeySince, r.AttemptedAt), Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})
+	withKey := "with the idempotency key " + r.ProviderKey
+	called := model.Entry{At: cmp.Or(r.KeySince, r.AttemptedAt), Subject: s, Stage: stageCall, What: "called", Detail: withKey}
+	if r.Attempts > 1 { // the first call has created the record, and each call replaces its other times
+		t.add(model.Entry{At: r.ReceivedAt, Subject: s, Stage: stageCall, What: "called", Detail: firstTime + ", " + withKey})
+		called.At = cmp.Or(r.AttemptedAt, r.KeySince)
+		called.Detail = "again, " + withKey
+	}
+	t.add(called)
 	t.addAttempt(r, stageCall)
 	t.add(model.Entry{At: r.EvidencedAt, Subject: s, Stage: stageReceipt, What: "evidenced", Payload: []byte(r.Evidence)})
 }

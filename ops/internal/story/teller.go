@@ -31,6 +31,9 @@ const (
 	stageAct            = "act"
 )
 
+// firstTime begins the Detail of an entry about the first of several attempts, of which a later entry tells the last.
+const firstTime = "for the first time"
+
 const (
 	maxItems    = 100 // of a story
 	maxSearches = 20  // for jobs that something has recorded
@@ -64,11 +67,22 @@ func (t *teller) readStory(ctx context.Context, subject countersign.Subject) (mo
 	if err := t.openJobs(ctx, &allowance{}); err != nil {
 		return model.Story{}, err
 	}
+	if err := t.addErrorTexts(ctx); err != nil {
+		return model.Story{}, err
+	}
 	if err := t.tellActs(ctx); err != nil {
 		return model.Story{}, err
 	}
 	err = t.dropHidden(ctx)
 	return t.story, err
+}
+
+// addErrorTexts gives the items of dead letters the stored texts of their errors, or says where to find them.
+func (t *teller) addErrorTexts(ctx context.Context) error {
+	if t.payloads {
+		return t.AddErrorTexts(ctx, t.story.Items)
+	}
+	return t.NoteErrorTexts(ctx, t.story.Items)
 }
 
 // finish merges, orders and cuts the entries, and adds the verdict.
@@ -111,6 +125,8 @@ type teller struct {
 
 	isForDisplay bool // see package display
 	onlyBlockers bool // leave out what the records have recorded or sent, because they don't wait for that
+
+	hasLostBeginning bool // a record is older than all of its entries
 
 	isTellingCauses bool        // the record that is told has caused one that the story has already
 	toldChildren    []childStep // the flows with a parent whose histories the story has

@@ -163,6 +163,9 @@ func (j judge) examine(i model.Item) finding {
 		if j.factsOf(i.Subject).isOvertaken {
 			predicate += ". It was cancelled too late to be undone, and begins no further round"
 		}
+		if j.factsOf(i.Subject).hasOutrunUndo {
+			predicate += ". It was cancelled too late to be undone"
+		}
 		if i.OldStep.Name != "" {
 			predicate += ". " + record.CapitalisedStep(i.OldStep) + " was first sent more than 24 hours ago, and " + record.KeyWarning + ": give it its outcome instead"
 		}

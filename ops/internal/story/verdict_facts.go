@@ -22,11 +22,13 @@ type facts struct {
 	httpStatus int  // of the stored response, if it is a request of package idempotency
 	isFull     bool // it is a job kind, and as many jobs are running as its concurrency allows
 
-	isAborted   bool      // it is a flow that was ended without undoing
-	undoneFor   string    // why an unfinished flow is being undone, as in "has failed"; else empty
-	laterRound  int       // of an unfinished flow that has continued; else 0
-	isOvertaken bool      // it is an unfinished flow that ends with its round: see [history.isOvertaken]
-	deadline    time.Time // of the First in which a flow waits
+	isAborted   bool   // it is a flow that was ended without undoing
+	undoneFor   string // why an unfinished flow is being undone, as in "has failed"; else empty
+	laterRound  int    // of an unfinished flow that has continued; else 0
+	isOvertaken bool   // it is an unfinished flow that ends with its round: see [history.isOvertaken]
+
+	hasOutrunUndo bool      // it is a flow that has completed although it was cancelled
+	deadline      time.Time // of the First in which a flow waits
 
 	omittedChildren []model.Item // of a flow: those that were read, and for which the story has no room
 	hasGoneChildren bool         // retention has deleted some children of this flow
@@ -76,6 +78,7 @@ func (c *collector) noteHistory(h *history) {
 	switch {
 	case record.HasEnded(h.job):
 		f.isAborted = h.isAborted() || h.isOvertaken()
+		f.hasOutrunUndo = h.isOvertaken() && h.job.State == occurrence.Completed
 	case h.IsIrreversible:
 		f.isOvertaken = h.isOvertaken()
 	case h.Cancel != nil && h.irreversibleUnderWay() == "": // otherwise that step decides whether it is undone

@@ -183,10 +183,11 @@ func endMark(ctx context.Context, tx driver.Tx, h deadletter.Head, m deadletter.
 	if r.Obstacle == deadletter.Conflict || r.Obstacle == deadletter.RetentionGap {
 		h.Pruning = deadletter.Exposed
 	}
+	firstAt := h.KeptAt
 	if err := noteFailedReplay(ctx, tx, &h, r, now); err != nil {
 		return err
 	}
-	if err := refuseAgain(ctx, tx, h, r); err != nil {
+	if err := refuseAgain(ctx, tx, h, r, firstAt); err != nil {
 		return err
 	}
 	return unmark(ctx, tx, h, m)
@@ -201,9 +202,10 @@ func noteFailedReplay(ctx context.Context, tx driver.Tx, h *deadletter.Head, r d
 }
 
 // refuseAgain stores the refusal of a letter whose replay has not succeeded, and the data subject that its handler has named.
-func refuseAgain(ctx context.Context, tx driver.Tx, h deadletter.Head, r deadletter.Result) error {
+// firstAt is when the letter was kept before the replay, and is used if it has no refusal yet.
+func refuseAgain(ctx context.Context, tx driver.Tx, h deadletter.Head, r deadletter.Result, firstAt time.Time) error {
 	row := refusedRowOf(refusalID{h.Key, h.Delivery})
-	row.FirstAt = h.KeptAt
+	row.FirstAt = firstAt
 	known := table.Find(lockRefusal, row)
 	if err := tx.Read(ctx, &known.Read); err != nil {
 		return err
