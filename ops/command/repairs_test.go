@@ -126,7 +126,7 @@ func TestOutcomeReplacesOnlyOneThatWasSeen(t *testing.T) {
 	give(0, fresh, "bob", "10")
 	give(1, fresh, "eve", "1")
 	assert.Contains(t, give(1, regexp.MustCompile(`-seen \S+`).ReplaceAllString(fresh, ""), "eve", "1"), "-seen")
-	assert.Contains(t, w.run(1, "outcome -step rate -result 1 -reason typed -all flow:checkout"), "1 refused")
+	assert.Contains(t, w.run(1, "outcome -step rate -result 1 -reason typed -state waiting -all flow:checkout"), "1 refused")
 	give(0, w.offered("outcome"), "eve", "100")
 	w.pass(0)
 	rate, _, err := kind.Ref("order-1").Result(t.Context(), w.db)
