@@ -30,8 +30,8 @@ func withLabel(ctx context.Context, d Delivery) context.Context {
 	return datasubject.WithSlot(ctx, label, new(datasubject.Slot))
 }
 
-// restoreSubject names the data subject that is stored with a delivery's evidence, because its handler may not run again.
-// ctx must come from [withLabel].
+// restoreSubject names the data subject that is stored with a delivery's evidence, because its handler may not run
+// again. ctx must come from [withLabel].
 func restoreSubject(ctx context.Context, admitted Admitted) {
 	if stored := datasubject.Parse(admitted.Label); stored.Subject != "" {
 		datasubject.SlotOf(ctx).Fill(datasubject.Label{Subject: stored.Subject, Tenant: datasubject.Of(ctx).Tenant})

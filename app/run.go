@@ -175,7 +175,7 @@ func (s *Service) startWork(intake, handlers, outbox *stage) {
 
 const warnOfDroppedObserver = "app: an observer has ended, because it was dropped or its tenant was erased; the service goes on without it"
 
-// isDropped reports whether err says that an observer or its namespace was dropped, and is joined with no other failure.
+// isDropped reports whether err says that an observer or its namespace was dropped, and nothing else.
 func isDropped(ctx context.Context, err error) bool {
 	for wrapped := err; wrapped != nil; wrapped = errors.Unwrap(wrapped) {
 		if joined, isJoined := wrapped.(interface{ Unwrap() []error }); isJoined {

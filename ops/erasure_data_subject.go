@@ -38,9 +38,9 @@ type RecordsWithoutSubject = model.RecordsWithoutSubject
 // listed in Remains. To continue, pass the Seen of the last result. Without Seen, the erasure takes all records.
 //
 // Of d it needs the Operator and the Reason. A call that erases something adds one entry to the audit log, with the subject's hash and
-// the counts. With DryRun it needs neither, and changes nothing. After an error or a crash, call it again, with a new Seen or none.
-// progress is called with the
-// number of records that it has dealt with, and can be nil. If it returns false, EraseDataSubject stops.
+// the counts. With DryRun it needs neither, and changes nothing. After an error or a crash, call it again,
+// with a new Seen or none. progress is called with the number of records that it has dealt with, and can be nil.
+// If it returns false, EraseDataSubject stops.
 //
 // For an empty subject, and for a transaction as db, the error matches [github.com/countersign/countersign.ErrMalformed]. A store that
 // is not built on package engine gets a [*store.UnsupportedError], and a wrapper that hides queues a

@@ -123,8 +123,8 @@ type TenantRecords struct {
 type DataSubjectErasure struct {
 	Hash string `json:"hash"` // of the subject, as the store and the audit log have it
 
-	// Erased counts the records whose data this call has deleted. After a dry run, it counts those that carry the subject,
-	// except for the unfinished work of observers, which is in Remains.
+	// Erased counts the records whose data this call has deleted. After a dry run, it counts those that carry the
+	// subject, except for the unfinished work of observers, which is in Remains.
 	Erased DataSubjectRecords `json:"erased"`
 
 	// Seen is the confirmation token of the subject's records, for [Decision].Seen. After an erasure, it stands for the

@@ -70,8 +70,8 @@
 // types, stream type and source type, and compares the rest. So the cost depends on what
 // that index finds, and not on the size of the log.
 //
-// DropNamespace is one transaction. Other writers wait for it, so drop a
-// large namespace when there is little traffic.
+// DropNamespace and EraseOwner delete about 2,000 rows in each transaction, so
+// other writers get their turn. Inside a transaction of yours, they wait for all of it.
 //
 // Times are those of the host.
 package sqlite

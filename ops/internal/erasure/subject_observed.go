@@ -17,7 +17,7 @@ type observedWork struct {
 	openFamilies map[countersign.Subject]bool                // by their roots
 }
 
-// newObservedWork looks at the inherited records. The spared jobs don't count as open, or they would wait for themselves.
+// newObservedWork looks at the inherited records. Spared jobs aren't open, or they would wait for themselves.
 func newObservedWork(inherited []inspect.Labelled, roots map[countersign.Subject]countersign.Subject, spared map[countersign.Subject]bool, now time.Time) observedWork {
 	w := observedWork{
 		has: map[inspect.LabelledKey]bool{}, isOpen: map[inspect.LabelledKey]bool{},
