@@ -58,9 +58,10 @@ func TestConsoleShowsOnlyTheOwnersOfItsTenant(t *testing.T) {
 		assert.Contains(t, c.get(list).click("acme/order-1").text(), "a private matter", name)
 		assert.Contains(t, c.get("?page=story&subject=effect/acme%252Forder-1/letter").text(), "a private matter", name)
 		for link, secret := range map[string]string{
-			list:                              "patient",
-			"?page=search&q=globex/pat":       "patient",
-			"?page=search&q=globex/patient-3": "at position",
+			list: "patient",
+			"?page=search&q=effect/globex%252Fpatient-3/letter":      "mail",
+			"?page=search&q=globex/pat":                              "patient",
+			"?page=search&q=globex/patient-3":                        "at position",
 			"?page=story&subject=owner/globex%252Fpatient-3":         "a private matter",
 			"?page=story&subject=effect/globex%252Fpatient-3/letter": "a private matter",
 		} {

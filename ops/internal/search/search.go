@@ -135,6 +135,11 @@ func (s *search) addJobsOfWorker(ctx context.Context, name string) error {
 
 // addSubject adds the record with a subject, or else those whose subjects begin like it.
 func (s *search) addSubject(ctx context.Context, kind string, names []string) error {
+	if kind == countersign.EffectSubject && durable.CheckOwner(names[0]) == nil {
+		if isHidden, err := s.WrapperHidesFromConsole(ctx, names[0]); err != nil || isHidden {
+			return err
+		}
+	}
 	i, err := s.Read(ctx, countersign.NewSubject(kind, names...))
 	switch {
 	case err == nil && i.State != record.StateNotAnswered:
