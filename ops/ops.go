@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/viewer"
 	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
@@ -73,7 +74,7 @@ func check(ctx context.Context, db store.Backend) error {
 
 // storeOf lets the private packages return the public errors, which a wrapper of db can then wrap as it likes.
 func storeOf(db store.Backend) record.Store {
-	console, isOfConsole := db.(*record.Console)
+	console, isOfConsole := db.(*viewer.Console)
 	if isOfConsole {
 		db = console.Backend
 	}

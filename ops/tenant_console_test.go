@@ -6,14 +6,14 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
-	records "github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/viewer"
 	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/assert"
 )
 
 // consoleOf returns a store as the console of one tenant passes it.
 func consoleOf(db store.Backend, tenant string) store.Backend {
-	return &records.Console{Backend: db, Tenant: tenant}
+	return &viewer.Console{Backend: db, Tenant: tenant}
 }
 
 // A withoutQueues store hides all queues.
@@ -34,6 +34,6 @@ func TestWrapperThatHidesQueuesReachesNoRecordWithoutOne(t *testing.T) {
 		"PlanErasure":      errOf(ops.PlanErasure(ctx, db, ops.ErasureQuery{ID: "order-1"})),
 		"EraseDataSubject": errOf(ops.EraseDataSubject(ctx, db, ops.Decision{DryRun: true}, "ann", nil)),
 	} {
-		assert.ErrorIs(t, err, records.ErrHiddenQueues, name)
+		assert.ErrorIs(t, err, viewer.ErrHiddenQueues, name)
 	}
 }

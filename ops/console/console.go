@@ -11,7 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/logging"
-	records "github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/viewer"
 	"github.com/countersign/countersign/store"
 )
 
@@ -105,7 +105,7 @@ func New(db store.Backend, o Options) (http.Handler, error) {
 	o.Timeout = cmp.Or(o.Timeout, defaultTimeout)
 	o.Command = cmp.Or(o.Command, "countersign")
 	if hidesQueues(db, o.Timeout) {
-		return nil, records.ErrHiddenQueues
+		return nil, viewer.ErrHiddenQueues
 	}
 	site, err := loadSite(o.Command)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/ops"
-	records "github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/viewer"
 	"github.com/countersign/countersign/store"
 )
 
@@ -21,7 +21,7 @@ const hiddenError = "The error is hidden from you, because it can quote a payloa
 // anything. Each call ends after the timeout.
 type operatorStore struct {
 	// shown is the db for the functions of package ops, which then keep to the request's tenant.
-	shown *records.Console
+	shown *viewer.Console
 
 	// db reaches the records of all tenants. Use it only for a record that shown has returned, or on a page that is
 	// not for tenants.

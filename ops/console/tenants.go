@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	records "github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/viewer"
 	"github.com/countersign/countersign/store"
 )
 
@@ -26,8 +26,8 @@ var (
 )
 
 // shownTo returns the store as a request may see it. If the request has no tenant but needs one, it is answered.
-func (h *handler) shownTo(w http.ResponseWriter, r *http.Request) (*records.Console, bool) {
-	shown := &records.Console{Backend: h.db}
+func (h *handler) shownTo(w http.ResponseWriter, r *http.Request) (*viewer.Console, bool) {
+	shown := &viewer.Console{Backend: h.db}
 	if h.options.Tenant == nil {
 		return shown, true
 	}
@@ -51,8 +51,8 @@ func (s operatorStore) hasTenant() bool { return s.shown.Tenant != "" }
 func (s operatorStore) checkQueues(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	err := records.CheckQueues(ctx, s.db)
-	if errors.Is(err, records.ErrHiddenQueues) {
+	err := viewer.CheckQueues(ctx, s.db)
+	if errors.Is(err, viewer.ErrHiddenQueues) {
 		return errHiddenQueues
 	}
 	return err
@@ -63,5 +63,5 @@ func hidesQueues(db store.Backend, timeout time.Duration) bool {
 	defer func() { _ = recover() }() // a wrapper can rely on a value in the context of a request
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	return errors.Is(records.CheckQueues(ctx, db), records.ErrHiddenQueues)
+	return errors.Is(viewer.CheckQueues(ctx, db), viewer.ErrHiddenQueues)
 }

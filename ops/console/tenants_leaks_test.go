@@ -7,7 +7,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
-	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/viewer"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -32,7 +32,7 @@ func TestTimelineStopsAtAHiddenCause(t *testing.T) {
 }
 
 func TestTenantWithoutRecordsCountsNothing(t *testing.T) {
-	db := &record.Console{Backend: newMarket(t).db, Tenant: "newcomer", ShowsOwner: func(string) bool { return false }}
+	db := &viewer.Console{Backend: newMarket(t).db, Tenant: "newcomer", ShowsOwner: func(string) bool { return false }}
 	for _, kind := range []string{"", "job", "effect", "partition", "delivery", "schedule", "trigger", "owner"} {
 		counts, err := ops.Count(t.Context(), db, ops.Filter{Kind: kind})
 		require.NoError(t, err)
@@ -46,7 +46,7 @@ func TestTenantWithoutRecordsCountsNothing(t *testing.T) {
 }
 
 func TestOverviewCountsTheTenantsPartOfSharedPlaces(t *testing.T) {
-	db := &record.Console{Backend: newMarket(t).db, Tenant: hiddenTenant, ShowsOwner: func(owner string) bool { return owner == "zork-private-owner" }}
+	db := &viewer.Console{Backend: newMarket(t).db, Tenant: hiddenTenant, ShowsOwner: func(owner string) bool { return owner == "zork-private-owner" }}
 	overview, err := ops.ReadOverview(t.Context(), db)
 	require.NoError(t, err)
 	got := map[string]string{}
@@ -72,7 +72,7 @@ func TestCursorNamesNoHiddenRecord(t *testing.T) {
 	seen := map[countersign.Subject]bool{}
 	var cursors []string
 	for f := (ops.Filter{Kind: countersign.EffectSubject, State: "pending", Limit: 5}); ; {
-		page, err := ops.List(t.Context(), &record.Console{Backend: db, Tenant: shownTenant}, f)
+		page, err := ops.List(t.Context(), &viewer.Console{Backend: db, Tenant: shownTenant}, f)
 		require.NoError(t, err)
 		for _, i := range page.Items {
 			assert.Equal(t, shownTenant, i.Tenant)

@@ -12,20 +12,11 @@ import (
 	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
-	"github.com/countersign/countersign/store"
 )
 
-// A Console is the db that the console passes to the functions of package ops. They take the Backend out before they
-// call it, so a Console is no wrapper.
-//
-// With a Tenant, one rule holds: a record is shown, counted and changed only if it has that tenant, or if ShowsOwner
-// names its owner. [View.Shows] is that rule. [View.Scopes], [View.FindJob] and [View.Read] apply it by themselves.
-// Whatever reads records in another way must ask it.
-type Console struct {
-	store.Backend
-	Tenant     string                  // empty shows all records
-	ShowsOwner func(owner string) bool // nil shows none
-}
+// One rule holds in the console of a tenant: a record is shown, counted and changed only if it has that tenant, or if
+// ShowsOwner names its owner. [View.Shows] is that rule. [View.Scopes], [View.FindJob] and [View.Read] apply it by
+// themselves. Whatever reads records in another way must ask it.
 
 // HasTenant reports whether the caller is the console of one tenant.
 func (s Store) HasTenant() bool { return s.Console != nil && s.Console.Tenant != "" }

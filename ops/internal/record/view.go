@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/viewer"
 	"github.com/countersign/countersign/store"
 )
 
@@ -34,7 +35,7 @@ type Store struct {
 	ChangedError func(countersign.Subject) error // its result matches [ErrChanged]
 	ReplayError  func(s countersign.Subject, why string) error
 
-	Console *Console // nil unless the console is the caller
+	Console *viewer.Console // nil unless the console is the caller
 }
 
 // Within returns the store as one of its transactions has it.
