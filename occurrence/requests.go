@@ -521,7 +521,8 @@ type ConfigureTrigger struct {
 
 	Change *port.LimitsChange `json:"-"` // set by ops.ChangeLimits; leave it as it is
 
-	SparesOtherTenants port.Flag `json:"-"` // set by the console of one tenant, whose Resume ends no pause of others
+	// SparesOtherTenants makes a Resume leave the pause for new tenants as it is. Set it when you act for one tenant.
+	SparesOtherTenants bool `json:",omitzero"`
 }
 
 // Check returns the first error in the request.

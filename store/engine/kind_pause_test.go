@@ -41,7 +41,7 @@ func TestResumeThatSparesOtherTenantsKeepsTheirPause(t *testing.T) {
 		s.record(tenant(n), jobs(1, occurrence.Record{Trigger: "a"}))
 	}
 	require.Empty(t, s.claim(wholeShop, 10))
-	s.configure(occurrence.ConfigureTrigger{Scope: tenant(0), Trigger: "a", Resume: true, SparesOtherTenants: port.FlagIf(true)})
+	s.configure(occurrence.ConfigureTrigger{Scope: tenant(0), Trigger: "a", Resume: true, SparesOtherTenants: true})
 	assert.Len(t, s.claim(tenant(0), 10), 1)
 	assert.Empty(t, s.claim(wholeShop, 10))
 }

@@ -194,7 +194,7 @@ func reopenDelivery(ctx context.Context, v *record.View, d model.Decision, names
 func configureTrigger(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	_, err := v.DB.ConfigureTrigger(ctx, occurrence.ConfigureTrigger{
 		Scope: record.ScopeOf(names[0], names[1]), Trigger: names[2], Pause: d.Action == model.Pause, Resume: d.Action == model.Resume, Operator: d.Operator, Reason: d.Reason,
-		SparesOtherTenants: port.FlagIf(v.HasTenant()),
+		SparesOtherTenants: v.HasTenant(),
 	})
 	return err
 }
