@@ -20,6 +20,9 @@
 // A third one in 32 has programs that commit rows to new_jobs late, and several workers that take them. Each committed row must
 // become exactly one job or dead letter, and the jobs of a transaction must run in its order.
 //
+// A fourth one in 32 pauses a job kind for all tenants, while new tenants arrive and an erased one comes back. No job
+// that is enqueued during the pause may run in it, and each must run after the resume.
+//
 // A seed decides what happens, and time is virtual. So a seed that fails can be run again:
 //
 //	make simulate SEEDS=100000

@@ -278,7 +278,7 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 		if t.fault == forgetsWorkers && areWorkers(r.Table, r.Found) {
 			r.Found.Values = nil
 		}
-		if t.fault == forgetsPlaces && r.Table.Name == "limit_keys" {
+		if t.fault == forgetsPlaces && r.Table.Name == "limit_keys" || t.fault == forgetsPause && !r.Lock && arePauses(r) {
 			r.Found.Values = nil
 		}
 		if t.fault == reordersMessages && r.Table.Name == "outbox" {

@@ -14,7 +14,7 @@ import (
 func TestMain(m *testing.M) { os.Exit(repeatable.Main(m)) }
 
 // variedSeeds have a history of each kind. The multiples of 4 have relays, and those of 11 have gates and relays.
-var variedSeeds = []uint64{1, 2, 3, 4, 5, 7, 8, 12, 14, 15, 23, 11, 44}
+var variedSeeds = []uint64{1, 2, 3, 4, 5, 7, 8, 12, 14, 15, 23, 30, 11, 44}
 
 // A seed gives the same steps and the same export again, so that a failure can be looked at.
 func TestSeedIsReproduced(t *testing.T) {

@@ -35,6 +35,7 @@ var (
 	onlyLimits  = flag.Bool("limits", false, "leave out the seeds without named limits")
 	onlyTenants = flag.Bool("tenants", false, "leave out the seeds without the erasure of a tenant")
 	onlyNewJobs = flag.Bool("new-jobs", false, "leave out the seeds without rows in new_jobs")
+	onlyPauses  = flag.Bool("pauses", false, "leave out the seeds without a pause for all tenants")
 )
 
 // sized chooses between the usual size and that of make thorough.
@@ -75,6 +76,7 @@ const (
 	overlooksMessages  fault = "the erasure of a tenant does not find the outbox"
 	keepsNewJobs       fault = "the rows of new jobs are not deleted"
 	reordersNewJobs    fault = "the rows of new jobs are taken backwards"
+	forgetsPause       fault = "the pause for new tenants is not found"
 )
 
 // faults has a seed that finds each fault. Give a new one 0, and its test says which seed to store.
@@ -104,6 +106,7 @@ var faults = map[fault]uint64{
 	overlooksMessages:  23,
 	keepsNewJobs:       14,
 	reordersNewJobs:    14,
+	forgetsPause:       30,
 }
 
 const (
@@ -140,7 +143,7 @@ func TestSimulation(t *testing.T) {
 			t.Run("", func(t *testing.T) {
 				t.Parallel()
 				for n := *after + first + 1; n <= *after+*seeds && !t.Failed(); n += uint64(runtime.GOMAXPROCS(0)) {
-					if *onlyLimits && !isSeedOfLimits(n) || *onlyTenants && !isSeedOfTenants(n) || *onlyNewJobs && !isSeedOfNewJobs(n) {
+					if isLeftOut(n) {
 						continue
 					}
 					wrong, made := simulate(t, n, none, nil)
@@ -152,6 +155,12 @@ func TestSimulation(t *testing.T) {
 		}
 	})
 	t.Logf("%d histories, from seed %d, with %d steps in %v", *seeds, *after+1, steps.Load(), time.Since(started).Round(time.Millisecond))
+}
+
+// isLeftOut reports whether a flag leaves a seed out.
+func isLeftOut(seed uint64) bool {
+	return *onlyLimits && !isSeedOfLimits(seed) || *onlyTenants && !isSeedOfTenants(seed) ||
+		*onlyNewJobs && !isSeedOfNewJobs(seed) || *onlyPauses && !isSeedOfPauses(seed)
 }
 
 // Each planted fault is found. The test searches only if the stored seed no longer finds it.
@@ -291,6 +300,8 @@ func (w *world) historyOfItsOwn() func(context.Context) {
 		return w.runTenants
 	case w.hasNewJobs():
 		return w.runNewJobs
+	case w.hasPauses():
+		return w.runPauses
 	}
 	return nil
 }
