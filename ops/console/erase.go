@@ -45,6 +45,7 @@ type erasePage struct {
 	Form     decisionForm
 	Progress erasureProgress
 
+	HasTenant  bool // the console is that of one tenant
 	IsRunning  bool
 	IsFinished bool
 	IsComplete bool
@@ -133,7 +134,7 @@ func (p *erasePage) Flags() string {
 }
 
 func newErasePage(r *request) *erasePage {
-	return &erasePage{Query: ops.ErasureQuery{
+	return &erasePage{HasTenant: r.store.hasTenant(), Query: ops.ErasureQuery{
 		ID: r.query.Get("id"), Tenant: r.query.Get("tenant"), Scan: r.query.Get("scan") == "yes", WholeID: r.query.Get("whole") == "yes",
 		Bounded: true,
 	}}

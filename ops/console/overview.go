@@ -53,6 +53,7 @@ type overviewPage struct {
 	Sections []section // only of the kinds that the store has
 	Pager    pager
 
+	HasTenant   bool // the console is that of one tenant
 	HasConsumer bool // there is no section, but a consumer runs, whose handled messages are in none
 }
 
@@ -71,7 +72,7 @@ func showOverview(r *request) (response, error) {
 	kind := r.query.Get("kind")
 	name := r.query.Get("name")
 	byTenant := r.query.Has("name")
-	data := overviewPage{Title: "Overview", IsPart: kind != "", Now: overview.Now, MaxAge: r.maxAge}
+	data := overviewPage{Title: "Overview", IsPart: kind != "", Now: overview.Now, MaxAge: r.maxAge, HasTenant: r.store.hasTenant()}
 	var hour *lastHour
 	var hourErr error
 	if kind == "" || kind == ops.TriggerPlace {

@@ -23,11 +23,12 @@ type searchPage struct {
 	FindArgument    string // the text as a word of a shell, if the search has not looked at all jobs
 	EraseURL        string
 	EraseSubjectURL string
-	SubjectRecords  int // that carry the text as their data subject, if it is the id of none
+	HasTenant       bool // then data subjects are neither searched nor erased
+	SubjectRecords  int  // that carry the text as their data subject, if it is the id of none
 }
 
 func showSearch(r *request) (response, error) {
-	data := searchPage{Text: r.query.Get("q")}
+	data := searchPage{Text: r.query.Get("q"), HasTenant: r.store.hasTenant()}
 	res := response{template: "search", title: "Search", data: &data}
 	id := pasted.Trim(data.Text)
 	if id == "" {
@@ -65,6 +66,8 @@ func showSearch(r *request) (response, error) {
 	}
 	if r.operator.MayErase { // that page also finds the id as a part of a name
 		data.EraseURL = link("page", "erase", "id", id)
+	}
+	if r.operator.MayErase && !data.HasTenant {
 		data.EraseSubjectURL = subjectErasureLink(id)
 	}
 	return res, nil

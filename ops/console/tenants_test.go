@@ -59,6 +59,17 @@ func TestTenantHasPagesOnlyForItsOwnRecords(t *testing.T) {
 	assert.Contains(t, log, "export")
 }
 
+func TestTenantGetsNoLinkToAPageOfAllTenants(t *testing.T) {
+	db := memory.New()
+	enqueueFor(t, db, "acme")
+	own := tenantClient(t, db, "acme")
+	for _, link := range []string{"?page=overview", "?page=erase", "?page=search&q=acme/customer-7"} {
+		assert.NotRegexp(t, `page=(processes|storage|named-limits|erase-subject)`, own.get(link).html, link)
+	}
+	assert.Contains(t, own.get("?page=overview").text(), "no listed process")
+	assert.Contains(t, own.get("?page=search&q=acme/customer-7").text(), "does not search for data subjects")
+}
+
 func TestRequestWithoutATenantIsRefused(t *testing.T) {
 	assert.Equal(t, http.StatusForbidden, tenantClient(t, memory.New(), "").get("").status)
 
