@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
@@ -149,6 +150,7 @@ func TestOnlyYourOwnIDsKeepTheirKeysAcrossARestore(t *testing.T) {
 			keys[claimed[0].Publications[0].ID] = true
 		}
 		db, backUp := withBackup(t)
+		backendtest.MakeID(t, db) // the service has started before the backup
 		restore := backUp()
 		handle(db)
 		handle(restore())

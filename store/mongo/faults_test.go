@@ -38,6 +38,7 @@ func made(t *testing.T, opts *mongo.Options, with func(*options.ClientOptions), 
 	all.Database = serverDatabases(t).take(t)
 	first, err := mongo.Open(t.Context(), uri, &all)
 	require.NoError(t, err)
+	backendtest.MakeID(t, first)
 	for _, owner := range owners {
 		_, err := first.CreateOwner(t.Context(), durable.CreateOwner{Owner: owner, Mode: durable.EventHistory})
 		require.NoError(t, err)

@@ -54,6 +54,9 @@ func wiredTo(t *testing.T, dsn string, w *wire, mode string, opts *postgres.Opti
 	s, err := postgres.New(t.Context(), w.pool(t, inMode(dsn, mode)), &all)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.Close() })
+	if len(owners) > 0 {
+		backendtest.MakeID(t, s)
+	}
 	for _, owner := range owners {
 		_, err := s.CreateOwner(t.Context(), durable.CreateOwner{Owner: owner, Mode: durable.EventHistory})
 		require.NoError(t, err)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -32,6 +33,7 @@ func faultyStore(t *testing.T, f *faults, opts *sqlite.Options, owners ...string
 		_, err := made.CreateOwner(t.Context(), durable.CreateOwner{Owner: owner, Mode: durable.EventHistory})
 		require.NoError(t, err)
 	}
+	backendtest.MakeID(t, made)
 	require.NoError(t, made.Close())
 	if opts == nil {
 		opts = &sqlite.Options{BusyTimeout: patience}
