@@ -3,6 +3,7 @@ package ops
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -38,7 +39,8 @@ func ListKindPauses(ctx context.Context, db store.Backend) ([]KindPause, error) 
 // changes nothing. It ignores other actions, and a store that is not built on the library's engine.
 //
 // A pause begins only if the filter chooses no tenant and no time. It also takes the tenants whose first job has come
-// since the preview. It misses one whose first job is in a transaction that is open during the call.
+// since the preview. It misses one whose first job is in a transaction that is open during the call. It knows a
+// kind from its registration, which comes with its first job, or from a process that [ReadProcesses] lists.
 func DoForNewTenants(ctx context.Context, db store.Backend, d Decision, f Filter) ([]KindPause, error) {
 	if !concernsNewTenants(d.Action, f) {
 		return nil, nil
@@ -47,11 +49,14 @@ func DoForNewTenants(ctx context.Context, db store.Backend, d Decision, f Filter
 	if p == nil {
 		return nil, err
 	}
-	list, change := p.ListKindPauses, p.EndKindPause
+	var all []inspect.KindPause
+	change := p.EndKindPause
 	if d.Action == Pause {
-		list, change = p.ListRegisteredKinds, p.BeginKindPause
+		change = p.BeginKindPause
+		all, err = listKnownKinds(ctx, db, p)
+	} else {
+		all, err = p.ListKindPauses(ctx)
 	}
-	all, err := list(ctx)
 	chosen := chooseKinds(all, f)
 	if err != nil || d.DryRun {
 		return chosen, err
@@ -66,6 +71,34 @@ func DoForNewTenants(ctx context.Context, db store.Backend, d Decision, f Filter
 		}
 	}
 	return chosen, nil
+}
+
+// listKnownKinds returns the kinds that are registered, and those that a listed process handles. A worker registers
+// none, so a kind that was just deployed is known only from its process.
+func listKnownKinds(ctx context.Context, db store.Backend, p inspect.KindPauses) ([]inspect.KindPause, error) {
+	registered, err := p.ListRegisteredKinds(ctx)
+	if err != nil {
+		return nil, err
+	}
+	list, err := ReadProcesses(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	known := map[inspect.KindPause]bool{}
+	for _, kind := range registered {
+		known[kind] = true
+	}
+	for _, process := range list.Processes {
+		for _, duty := range process.Duties {
+			if duty.Kind != TriggerPlace || duty.Scope.EventStore == "" {
+				continue
+			}
+			for _, name := range duty.Names {
+				known[inspect.KindPause{EventStore: duty.Scope.EventStore, Trigger: name}] = true
+			}
+		}
+	}
+	return slices.Collect(maps.Keys(known)), nil
 }
 
 func concernsNewTenants(a Action, f Filter) bool {

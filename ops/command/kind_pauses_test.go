@@ -1,10 +1,14 @@
 package command_test
 
 import (
+	"context"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -62,4 +66,30 @@ func TestPauseOfAllTakesAKindWithoutAnActiveTenant(t *testing.T) {
 	w.enqueueMail("cora")
 	assert.Empty(t, w.claimMails())
 	assert.Contains(t, w.run(0, "audit"), "outage")
+}
+
+func TestPauseOfAllTakesAKindThatOnlyAWorkerKnows(t *testing.T) {
+	for _, kind := range []string{"mail", "-name mail"} {
+		w := newWorkshop(t)
+		w.run(2, "pause -reason outage -all "+kind)
+
+		worker := occurrence.NewWorker(w.db, countersign.Application("default"), occurrence.WorkerOptions{})
+		occurrence.Define[int]("mail", occurrence.JobOptions{}).Handle(worker, func(context.Context, int, occurrence.Claimed) error { return nil })
+		ctx, stop := context.WithCancel(t.Context())
+		var running sync.WaitGroup
+		running.Go(func() { _ = worker.Run(ctx) })
+		require.Eventually(t, func() bool {
+			list, err := ops.ReadProcesses(ctx, w.db)
+			return err == nil && len(list.Processes) > 0
+		}, time.Minute, 10*time.Millisecond)
+		w.run(0, "pause -reason outage -all "+kind)
+		stop()
+		running.Wait()
+
+		w.enqueueMail("acme")
+		require.Empty(t, w.claimMails())
+		w.run(0, "verify")
+		w.run(0, "resume -reason back mail")
+		assert.Equal(t, []string{"acme"}, w.claimMails())
+	}
 }
