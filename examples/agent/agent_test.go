@@ -231,6 +231,7 @@ func (w *world) backUp() *world {
 
 func TestRestoreRepeatsNoTool(t *testing.T) {
 	w := newWorld(t)
+	countersigntest.Work(t, w.Worker) // gives the store its id
 	beforeStart := w.backUp()
 	w.propose()
 	beforeApproval := w.backUp()
@@ -247,6 +248,7 @@ func TestRestoreRepeatsNoTool(t *testing.T) {
 
 func TestAnotherCallInheritsNothingAfterARestore(t *testing.T) {
 	w := newWorld(t)
+	countersigntest.Work(t, w.Worker) // gives the store its id
 	restored := w.backUp()
 	lost := w.propose()
 	w.approveAndFinish()

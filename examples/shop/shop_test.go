@@ -186,6 +186,7 @@ func TestKeyOfAnOldOrderIsRefused(t *testing.T) {
 func TestRequestAfterARestoreIsChargedOnce(t *testing.T) {
 	folder := t.TempDir()
 	original := sqlitetest.New(t).Open()
+	countersigntest.Work(t, open(t, original, bank(folder)).service.Worker) // gives the store its id
 	backup := filepath.Join(t.TempDir(), "backup.db")
 	_, err := original.DB().ExecContext(t.Context(), "VACUUM INTO ?", backup)
 	require.NoError(t, err)

@@ -98,6 +98,9 @@ func (s restore) listResendings(steps []Step) []resending {
 // loseDatabase plays the story through the last lost step, stops all processes, and restores the backup.
 func (s restore) loseDatabase(r *run) {
 	r.start(r.Deploy)
+	if s.first == 0 {
+		r.settle() // a service looks for work when it starts, which gives the store its id
+	}
 	r.play(r.Steps[:s.first]...)
 	if s.hasMessages {
 		r.deliver(r.Steps[s.first])
