@@ -147,10 +147,20 @@ func (c *call) filter(ctx context.Context, arg, ofTriggers string) (ops.Filter, 
 	}
 	f.Name = trigger
 	isKnown, err := c.hasTrigger(ctx, trigger)
-	if err == nil && !isKnown && f.Kind != countersign.ScheduleSubject { // a trigger has no queue before its first tick
-		err = c.noSubject(trigger)
+	if err != nil || isKnown || f.Kind == countersign.ScheduleSubject { // a trigger has no queue before its first tick
+		return f, err
 	}
-	return f, err
+	if isPaused, err := c.isPausedForNewTenants(ctx, trigger); err != nil || isPaused {
+		return f, err
+	}
+	return f, c.noSubject(trigger)
+}
+
+// isPausedForNewTenants reports whether pause -all holds for a job kind, which need not have had a job.
+func (c *call) isPausedForNewTenants(ctx context.Context, name string) (bool, error) {
+	kind := ops.Filter{Kind: countersign.TriggerSubject, Name: name}
+	paused, err := ops.DoForNewTenants(ctx, c.db, ops.Decision{Action: ops.Resume, DryRun: true}, kind)
+	return len(paused) > 0, err
 }
 
 // narrow limits a filter and the value of -trigger to a partial list, which can be zero.

@@ -85,6 +85,7 @@ func TestPauseOfAllTakesAKindThatOnlyAWorkerKnows(t *testing.T) {
 		w.run(0, "pause -reason outage -all "+kind)
 		stop()
 		running.Wait()
+		w.run(0, "list -state waiting mail")
 
 		w.enqueueMail("acme")
 		require.Empty(t, w.claimMails())
