@@ -206,6 +206,7 @@ func TestFailingRequestIsWrittenApartFromItsNeighbours(t *testing.T) {
 	s, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.Close() })
+	backendtest.MakeID(t, s)
 	for _, owner := range []string{"good", "bad", "fine"} {
 		_, err := s.CreateOwner(t.Context(), durable.CreateOwner{Owner: owner, Mode: durable.EventHistory})
 		require.NoError(t, err)

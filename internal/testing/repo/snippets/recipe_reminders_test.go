@@ -46,10 +46,11 @@ func TestRecipeMistakeRestoreWithoutAPause(t *testing.T) {
 	r.Expect(t, recipe.Restores, "extra: reminder of paid")
 }
 
-// The pause reaches only tenants that had the kind in the backup. docs/run/restore.md says so.
-func TestRecipeLimitPauseMissesANewTenant(t *testing.T) {
-	tenant := countersign.Namespace{EventStore: "shop", Name: "acme"}.Scope()
-	enqueue := func(id string, due time.Duration) recipe.Message {
+// The pause also reaches a tenant whose first job came after the backup.
+func TestRecipePauseReachesANewTenant(t *testing.T) {
+	known := countersign.Namespace{EventStore: "shop", Name: "globex"}.Scope()
+	newcomer := countersign.Namespace{EventStore: "shop", Name: "acme"}.Scope()
+	enqueue := func(tenant countersign.Scope, id string, due time.Duration) recipe.Message {
 		return handledOnce(id, func(ctx context.Context, tx *sqlite.Tx) error {
 			options := &occurrence.RecordOptions{ID: id, Scope: tenant, At: recipe.Start.Add(due)}
 			_, err := Remind.Record(ctx, tx, Order{ID: id}, options)
@@ -57,7 +58,7 @@ func TestRecipeLimitPauseMissesANewTenant(t *testing.T) {
 		})
 	}
 	cancel := handledOnce("payment", func(ctx context.Context, tx *sqlite.Tx) error {
-		err := Remind.Ref("paid").In(tenant).Cancel(ctx, tx, "the order was paid")
+		err := Remind.Ref("paid").In(newcomer).Cancel(ctx, tx, "the order was paid")
 		if _, isTooLate := errors.AsType[*occurrence.FinishedError](err); isTooLate {
 			return nil
 		}
@@ -67,12 +68,10 @@ func TestRecipeLimitPauseMissesANewTenant(t *testing.T) {
 	r := newReminderRecipe()
 	r.Scope = countersign.Scope{EventStore: "shop"}
 	r.Steps = []recipe.Step{
-		recipe.At(day, enqueue("paid", day+6*time.Hour)), recipe.At(day+3*time.Hour, cancel), recipe.At(day + 9*time.Hour),
+		recipe.At(0, enqueue(known, "unpaid", 0)),
+		recipe.At(day, enqueue(newcomer, "paid", day+6*time.Hour)),
+		recipe.At(day+3*time.Hour, cancel),
+		recipe.At(day + 9*time.Hour),
 	}
-	r.Want = nil
-	t.Run("new tenant", func(t *testing.T) { r.Expect(t, recipe.Restores, "extra: reminder of paid") })
-
-	r.Steps = append([]recipe.Step{recipe.At(0, enqueue("unpaid", 0))}, r.Steps...)
-	r.Want = []string{"reminder of unpaid"}
-	t.Run("known tenant", func(t *testing.T) { r.Expect(t, recipe.Restores) })
+	r.Expect(t, recipe.Restores)
 }
