@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
@@ -35,6 +36,11 @@ func TestRunningProcessLearnsThatTheSchemaIsTooNew(t *testing.T) {
 	processes.OnEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
 		prepareWork(t, db)
 		w := worker{T: t, db: db, name: "w"}
+		require.True(t, w.write("b", "earlier"))
+		// The first lease deletes the mark of an unused id, and MongoDB's validator stops no deletion.
+		claim := occurrence.ClaimOccurrences{Scope: workPlace.Scope(), Worker: "w", Lease: time.Hour}
+		_, err := db.ClaimOccurrences(t.Context(), claim)
+		require.NoError(t, err)
 		require.True(t, w.write("a", "first"))
 		export := func() string {
 			var b bytes.Buffer
