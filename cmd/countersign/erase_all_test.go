@@ -47,6 +47,7 @@ var unmarkedTables = map[string]string{
 	"acts": "the operators'", "closed_owners": "the operators'",
 	"events": "erased by destroying a key", "subject_keys": "those keys", "event_tags": "ids", "claims": "hashes",
 	"limits": "the program's", "limited_triggers": "the program's", "limit_keys": "ids", "data_subjects": "ids and hashes",
+	"message_ids": "ids and hashes",
 }
 
 // An operator erases what find prints, and then no table has the customer's data.

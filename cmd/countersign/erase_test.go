@@ -70,7 +70,10 @@ func TestConfirmKeys(t *testing.T) {
 
 func TestImportStartsOver(t *testing.T) {
 	t.Chdir(t.TempDir())
-	succeed(t, "migrate", "from.db")
+	db, err := sqlite.Open(t.Context(), "from.db", nil)
+	require.NoError(t, err)
+	require.NoError(t, occurrence.RecordFollowUp(t.Context(), db, "mail", "1", "hello"))
+	require.NoError(t, db.Close())
 	export := succeed(t, "export", "from.db")
 	code, _, _ := runCommand(t, export[:len(export)-5], "import", "to.db")
 	assert.NotZero(t, code)
