@@ -18,6 +18,7 @@ var answerMutants = []mutant{
 		return r.ID != "unknown", r.Check()
 	})},
 	{"keeps no publication with an answer", "once/positions_can_be_reused", records(func(r *once.Record) { r.PublishedAt = time.Time{} })},
+	{"keeps no id beyond its answer", "once/ids_can_outlive_their_answers", records(func(r *once.Record) { r.KeepsID = false })},
 	{"takes a position for a key", "evidence/positions_can_be_reused", sends(func(_ *broken, r *ack.AdmitDelivery) { r.KeyIsPosition = false })},
 	{"lists every rejected message as malformed", "once/rejected_messages_are_listed", sends(func(_ *broken, r *ack.AdmitDelivery) { r.Refusal = "" })},
 }

@@ -46,7 +46,7 @@ func newRPCShop(t *testing.T) *rpcShop {
 		}
 		return s.place(ctx, r.Msg.GetValue())
 	}))
-	s.server = httptest.NewUnstartedServer(idempotency.Middleware(s.DB, routers.Quiet)(mux))
+	s.server = httptest.NewUnstartedServer(idempotency.Middleware(s.DB, routers.Committing)(mux))
 	s.server.EnableHTTP2 = true
 	s.server.StartTLS()
 	t.Cleanup(s.server.Close)
