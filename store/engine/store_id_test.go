@@ -90,7 +90,7 @@ func TestServerMakesTheIDBesideTheCallersTransaction(t *testing.T) {
 	tx, _ := engine.Join(server, engine.DriverOf(callers.Store), nil)
 	require.NoError(t, sendOne(t.Context(), tx))
 	require.NoError(t, claimMessages(t.Context(), tx))
-	assert.Equal(t, []string{"id"}, propertiesOf(t, own))
+	assert.Equal(t, []string{"backfill", "id"}, propertiesOf(t, own))
 	assert.Empty(t, propertiesOf(t, callers))
 }
 

@@ -176,6 +176,9 @@ func (k *Keeper) reach(ctx context.Context, goal stage) (s state, err error) {
 		db = k.own
 		s, writes, err = plan(ctx, db, goal, k.backfill)
 	}
+	if err == nil && len(writes) > 0 {
+		err = k.backfillIfEmpty(ctx)
+	}
 	if err == nil && (k.joined != nil || len(writes) > 0) {
 		err = txn.RunContended(ctx, db, func(ctx context.Context, tx driver.Tx) (err error) {
 			s, err = k.apply(ctx, tx, goal)
@@ -192,6 +195,19 @@ func (k *Keeper) reach(ctx context.Context, goal stage) (s state, err error) {
 		k.remember(s, goal)
 	}
 	return s, nil
+}
+
+// backfillIfEmpty lets a process that has not migrated the store see the end of the backfill, so that it writes that
+// position together with the id. Otherwise the first claim would read all work that has come by then.
+func (k *Keeper) backfillIfEmpty(ctx context.Context) error {
+	if k.backfill.IsDone() {
+		return nil
+	}
+	found, err := hasWork(ctx, k.own)
+	if err == nil && !found {
+		k.backfill.Advance(ctx, k.own)
+	}
+	return err
 }
 
 func (k *Keeper) apply(ctx context.Context, tx driver.Tx, goal stage) (state, error) {
