@@ -24,7 +24,10 @@ func BenchmarkDefaultCodec(b *testing.B) {
 		order.Lines = append(order.Lines, line{"book", i + 1})
 	}
 	unchecked := jsonCodec(1)
-	unchecked.Decode = func(data []byte, into any) error { return json.Unmarshal(data, into) }
+	unchecked.Decode = func(data []byte, into any) error { // json.Unmarshal itself would be checked for renamed fields
+		err := json.Unmarshal(data, into)
+		return err
+	}
 	for name, codecs := range map[string][]durable.Codec{"default": nil, "unchecked": {unchecked}} {
 		m := recorder[placed](codecs...)
 		m.Decide = func(_ []placed, e placed) (durable.Decision[placed], error) {

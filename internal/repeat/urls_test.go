@@ -26,7 +26,7 @@ func TestURLsOfErrorsKeepOnlySchemeAndHost(t *testing.T) {
 		"POST https://chat gave up: Post \"https://chat\": EOF": fmt.Errorf("POST https://chat/secret gave up: %w", chat),
 		"calling https://chat: Post \"https://chat\": EOF":      errors.New("calling https://chat/secret: " + chat.Error()),
 		"see https://chat/secrets: Post \"https://chat\": EOF":  fmt.Errorf("see https://chat/secrets: %w", chat),
-		`as "Post \"https://chat\": EOF"`:                       fmt.Errorf("as %q", chat),
+		`as "Post \"https://chat\": EOF"`:                       fmt.Errorf("as %q", chat.Error()),
 		safe + "\ndial \"wss://chat\": EOF":                     errors.Join(post, failed("dial", "wss://chat/secret")),
 		`Get "https://a": Propfind "https://b": EOF`: &url.Error{
 			Op: "Get", URL: "https://a/secret", Err: failed("Propfind", "https://b/secret"),

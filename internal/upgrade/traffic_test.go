@@ -4,6 +4,7 @@ package upgrade
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -60,7 +61,7 @@ func TestUpgradeAfterTrafficOfTheRelease(t *testing.T) {
 		for _, verb := range peer.Writes {
 			assert.Empty(t, do(t, newer, verb, last), verb)
 		}
-		committed := append(ids["committed"], last)
+		committed := slices.Concat(ids["committed"], []string{last})
 		assert.ElementsMatch(t, committed, append(ids["published"], do(t, newer, peer.Publish)...))
 		assert.ElementsMatch(t, append(committed, "after-"+last), append(ids["worked"], do(t, newer, peer.Work)...))
 		assert.Empty(t, do(t, newer, peer.Verify))

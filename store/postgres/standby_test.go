@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
@@ -98,6 +99,9 @@ func TestClusterReportsOnlyWhatTheStandbyHas(t *testing.T) {
 		"pending": func() error { return errorOf(s.ReadPending(ctx, durable.ReadPending{Owner: "a"})) },
 	}
 	claim := relay.ClaimEffects{Relay: "r", Owners: 10, Lease: time.Hour}
+	// The first lease changes the store's id in a commit of its own.
+	require.NoError(t, relay.Send(ctx, s.Store, relay.Message{Kind: "first", Key: "first"}))
+	require.NoError(t, errorOf(s.ClaimEffects(ctx, claim)))
 
 	pair.Cut()
 	stop := cancelWaits(t, pair.Primary)
@@ -137,6 +141,7 @@ func TestClusterGuessBeforeTheStandbyIsKnown(t *testing.T) {
 	pair := clusters.StartPostgres(t)
 	app := openApplication(t, pair.DSN(), postgres.Options{BusyTimeout: patience})
 	require.NoError(t, errorOf(app.CreateOwner(t.Context(), durable.CreateOwner{Owner: "a", Mode: durable.EventHistory})))
+	backendtest.MakeID(t, app.Store)
 	pair.Cut()
 	defer cancelWaits(t, pair.Primary)()
 	app.ForgetStandby()
