@@ -88,7 +88,8 @@ func giveBack(q *queue, received *pubsubpb.ReceivedMessage) {
 	require.NoError(q, err)
 }
 
-// exhaust pulls the message and gives it back, until the policy moves it.
+// exhaust pulls the message and gives it back, until the policy moves it. The fake server leaves out the attribute
+// with which Pub/Sub marks its dead letters, so exhaust adds it to the server's own copy.
 func (o *sharedTopic) exhaust() {
 	pulltest.Await(o, "the broker's dead letter", func() bool {
 		for received := pullOne(o.queue); received != nil; received = pullOne(o.queue) {
@@ -96,6 +97,7 @@ func (o *sharedTopic) exhaust() {
 		}
 		letter := pullOne(o.dead)
 		if letter != nil {
+			letter.GetMessage().GetAttributes()["CloudPubSubDeadLetterSourceSubscription"] = o.id
 			giveBack(o.dead, letter)
 		}
 		return letter != nil
