@@ -59,8 +59,8 @@ type Message struct {
 	// Kind tells kinds of messages apart, in the same way on every broker. It is the Kind that was given to relay.Send, also where
 	// all kinds share one queue or topic. A message of another sender has the value of its header Countersign-Kind, or else its Subject.
 	//
-	// A message with a known Key, the same Payload and another Kind is a [Conflict]. It is a repetition instead if either
-	// of the two has no Kind, KeyIsCustom or WasDeadLetter.
+	// A message with a known Key, the same Payload and another Kind is a [Conflict]. It is a repetition instead if
+	// either of the two has no Kind, KeyIsCustom or WasDeadLetter.
 	Kind string
 	// Subject is where the message was published: the subject of NATS, the topic of Kafka or Pub/Sub, the routing key of RabbitMQ, or
 	// the name of an SQS queue.

@@ -13,8 +13,8 @@ import (
 // header. So a gate has the source copy a message that may have had its effect. It leaves any other message to the
 // broker's policy, because SQS can redrive only those to their source.
 //
-// Pub/Sub's policy can take a message before its last delivery. So there, a gate never gives such a message back. It tries again
-// itself, and makes the copy if it stops first.
+// Pub/Sub's policy can take a message before its last delivery. So there, a gate never gives such a message back. It
+// tries again itself, and makes the copy if it stops first.
 
 // A redrivableDelivery is a [Delivery] of a broker with such dead letters. Package pull implements it.
 type redrivableDelivery interface {
@@ -71,8 +71,8 @@ func (r Record) mayHaveHadEffect() bool {
 	return !isBeforeEffect || r.Unanswered || r.Doubtful || r.isHandedOver()
 }
 
-// copyWithKey has the source make the dead letter of a redrivable delivery. If that fails, the store keeps the letter. It reports
-// whether one of the two has worked.
+// copyWithKey has the source make the dead letter of a redrivable delivery. If that fails, the store keeps the letter.
+// It reports whether one of the two has worked.
 func (c *consumer) copyWithKey(ctx context.Context, log *slog.Logger, h *heldDelivery, reason string) bool {
 	err := receiver.CallBroker(ctx, func(ctx context.Context) error {
 		var backoff runner.Backoff

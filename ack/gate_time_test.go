@@ -94,7 +94,8 @@ func TestGateWarnsOnceOfMessagesWithoutATime(t *testing.T) {
 	}
 }
 
-// Only the record protects against a repetition. Dead letters, which have the bodies, expire unless they can be reopened.
+// Only the record protects against a repetition. Dead letters, which have the bodies, expire unless they can be
+// reopened.
 func TestGatePrunesTheLettersOfMessagesWithoutATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()

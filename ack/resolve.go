@@ -18,8 +18,8 @@ type Resolution struct {
 	Absent   bool   // it has not. The message gets another attempt, even after its last one, unless its local transaction is committed
 	GiveUp   bool   // nobody knows, or nobody may try again
 
-	// Reopen gives the message all its attempts again, if [Record.CanReopen]. It is handled when it is sent again or replayed. First make sure that
-	// nobody has compensated for its failure, or has sent it under another key.
+	// Reopen gives the message all its attempts again, if [Record.CanReopen]. It is handled when it is sent again or
+	// replayed. First make sure that nobody has compensated for its failure, or has sent it under another key.
 	Reopen bool
 }
 

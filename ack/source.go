@@ -57,9 +57,10 @@ type Options struct {
 	// ignores it, and keeps them as long as its evidence.
 	KeepRefusals time.Duration
 
-	// PublishedNow lets retention forget the messages of Once that have no PublishedAt, as if each was published when it
-	// was handled. A duplicate that comes after that is handled again. By default, their ids stay for ever. Set it if a
-	// sender uses its ids again, or never repeats a message so late. Ids that were left before stay. A gate ignores it.
+	// PublishedNow lets retention forget the messages of Once that have no PublishedAt, as if each was published when
+	// it was handled. A duplicate that comes after that is handled again. By default, their ids stay for ever. Set it
+	// if a sender uses its ids again, or never repeats a message so late. Ids that were left before stay. A gate
+	// ignores it.
 	PublishedNow bool
 
 	// MaxExtension is how long a delivery is extended for a slow handler of Once, or is held while the database is away; 0 is

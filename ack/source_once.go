@@ -24,13 +24,13 @@ import (
 // Nobody gets the answer, so it can be a struct{}. To handle several kinds of messages, switch on [Message].Kind.
 //
 //   - To refuse a message for good, return [once.Refuse]: it is then acknowledged. A job of [Jobs] is quarantined instead.
-//   - If no attempt can help until somebody has fixed the cause, return an error marked with [Never]. The message becomes a
-//     dead letter at once.
-//   - A message without a key becomes a dead letter, whose replay asks the source for a key again. If nobody would keep that
-//     letter, the message stays at its broker, and Once returns a [*countersign.MalformedError].
-//   - A message with a malformed key, with a known key and another payload or Kind, or older than the answers that are kept,
-//     is rejected. Before that, it is stored for [Operations.ListRefusedDeliveries] under the key "handler:key", and its [Keeper] gets
-//     its body.
+//   - If no attempt can help until somebody has fixed the cause, return an error marked with [Never]. The message
+//     becomes a dead letter at once.
+//   - A message without a key becomes a dead letter, whose replay asks the source for a key again. If nobody would keep
+//     that letter, the message stays at its broker, and Once returns a [*countersign.MalformedError].
+//   - A message with a malformed key, with a known key and another payload or Kind, or older than the answers that are
+//     kept, is rejected. Before that, it is stored for [Operations.ListRefusedDeliveries] under the key "handler:key",
+//     and its [Keeper] gets its body.
 //   - After any other error the message comes again, after a delay that doubles with each failure. Operators see it as
 //     failing until it succeeds. That includes a transaction that can't commit, because the handler has ended it or has violated a
 //     deferred constraint. It also includes a transaction that is lost in two runs in a row while the database answers.

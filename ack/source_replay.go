@@ -12,8 +12,8 @@ import (
 )
 
 // A ReplaySource is a [Source] whose dead letters in the store can be replayed. An operator marks a letter with the action Replay of
-// package ops. [Once] or a [Gate] then has the source decode it, and handles the message without the broker. A consumer with any other source
-// takes no marks, and the status says so if no other one does.
+// package ops. [Once] or a [Gate] then has the source decode it, and handles the message without the broker. A consumer
+// with any other source takes no marks, and the status says so if no other one does.
 type ReplaySource interface {
 	Source
 
@@ -21,8 +21,9 @@ type ReplaySource interface {
 	// has the message's Subject, OrderKey, Headers and Payload.
 	//
 	// Set Payload and Headers as Receive does. A replay with another Payload than at first is refused. Also set Kind, Subject,
-	// OrderKey, IDIsPosition and the trace as far as the envelope has them, because old letters have not stored those. Set
-	// KeyIsCustom and WasDeadLetter as Receive does, and also Key if the envelope has NeedsKey. All other fields are ignored.
+	// OrderKey, IDIsPosition and the trace as far as the envelope has them, because old letters have not stored those.
+	// Set KeyIsCustom and WasDeadLetter as Receive does, and also Key if the envelope has NeedsKey. All other fields
+	// are ignored.
 	//
 	// It can be called concurrently with Receive, and before the first one. It must not need the broker. Wrap an error in [Safe] to
 	// show its text to the operator.

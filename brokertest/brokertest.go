@@ -48,8 +48,8 @@ type Harness struct {
 type Queue struct {
 	// Publish sends a message. Its key must be the [ack.Message].Key of every delivery.
 	Publish func(ctx context.Context, key string, payload []byte) error
-	// Source returns another consumer. All of them share the messages. Its Reject must work without a store, so let it drop
-	// rejected messages unless the queue has a dead-letter policy.
+	// Source returns another consumer. All of them share the messages. Its Reject must work without a store, so let it
+	// drop rejected messages unless the queue has a dead-letter policy.
 	Source func() ack.Source
 
 	// The other functions are optional. A case that needs a missing one is skipped, and says so.
@@ -75,8 +75,8 @@ type Queue struct {
 	// Restart stops the broker or cuts all connections to it, calls whileDown, and brings it back with its messages.
 	Restart func(ctx context.Context, whileDown func()) error
 
-	// DeadLetters returns a consumer of the destination to which the queue's dead-letter policy sends what is rejected. A case
-	// calls it before it publishes or receives, so it can give the queue that policy.
+	// DeadLetters returns a consumer of the destination to which the queue's dead-letter policy sends what is rejected.
+	// A case calls it before it publishes or receives, so it can give the queue that policy.
 	DeadLetters func() ack.Source
 	// SourceWithoutDeadLetters is like Source, but has no such destination, and was not told to drop rejected messages.
 	SourceWithoutDeadLetters func() ack.Source

@@ -29,8 +29,8 @@ func (w *firstWait) checkDeadline() error {
 const passedDateWarning = "worker: a flow sleeps until the same past date in each round, and may repeat its effects every second: " +
 	"move the date before Continue, or wait with First and Until, which holds such a flow"
 
-// passedDates has the last sleep of some flows whose date had passed before it began. A flow that repeats its date runs every second, so
-// it soon comes to the same worker again, and the history need not store this.
+// passedDates has the last sleep of some flows whose date had passed before it began. A flow that repeats its date runs
+// every second, so it soon comes to the same worker again, and the history need not store this.
 type passedDates struct {
 	mu     sync.Mutex
 	byStep map[stepOfFlow]passedDate
@@ -48,8 +48,8 @@ type passedDate struct {
 // mostPassedDates bounds the memory.
 const mostPassedDates = 10_000
 
-// warnOfPassedDate follows a sleep that ends at once. A flow that catches up has another date in each round, and one that has waited for
-// something else in its previous round is in no tight loop.
+// warnOfPassedDate follows a sleep that ends at once. A flow that catches up has another date in each round, and one
+// that has waited for something else in its previous round is in no tight loop.
 func (s *step) warnOfPassedDate(date time.Time) {
 	f := s.run
 	isInLoop := f.round.Idle > 0 || f.round.FollowsWork

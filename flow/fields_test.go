@@ -79,7 +79,8 @@ type (
 
 var teamPlan = newPlan{Name: "team", Seats: 5}
 
-// deployContracts returns a worker for flows that get a plan, charge, and continue. Their result is the second round's plan.
+// deployContracts returns a worker for flows that get a plan, charge, and continue. Their result is the second round's
+// plan.
 func deployContracts[Plan any](w *world, getPlan func(f *flow.Run, plan *Plan) error) *occurrence.Worker {
 	worker := w.newWorker()
 	kind := defineCheckout[contract[Plan]](flow.Options{})

@@ -18,10 +18,10 @@ const moreMatches = "more"
 // For a unique key, it reads all jobs of its trigger that are not pruned. Of the table new_jobs, it looks at the first 10,000 rows.
 //
 // The id must be whole: see [Search] and [Scan]. An HTTP request is found by its key alone if its route has
-// [github.com/countersign/countersign/idempotency.OneCaller]. Otherwise the id is the caller in quotes, a space and the key.
-// If your router does not set [net/http.Request.Pattern], a space and the path follow.
-// Effects are not found: they are in the story of their owner. For the key of messages of relay.Send, or the id of one without a key, it
-// returns the owner that has them.
+// [github.com/countersign/countersign/idempotency.OneCaller]. Otherwise the id is the caller in quotes, a space and the
+// key. If your router does not set [net/http.Request.Pattern], a space and the path follow. Effects are not found: they
+// are in the story of their owner. For the key of messages of relay.Send, or the id of one without a key, it returns
+// the owner that has them.
 func Find(ctx context.Context, db store.Backend, id string) ([]Item, error) {
 	if err := errors.Join(check(ctx, db), countersign.CheckIdentity("id", id)); err != nil {
 		return nil, err

@@ -49,7 +49,8 @@ type Process struct {
 // A Duty is what a [Process] handles of one kind, in one scope.
 type Duty struct {
 	// Kind is [TriggerPlace], [RelayPlace], [ProjectionPlace], [ObserverPlace], [GatePlace], "consumer" for a consumer of
-	// [github.com/countersign/countersign/ack.Once], or "replay" for such a consumer or a gate that also replays dead letters.
+	// [github.com/countersign/countersign/ack.Once], or "replay" for such a consumer or a gate that also replays dead
+	// letters.
 	Kind     string            `json:"kind"`
 	Scope    countersign.Scope `json:"scope,omitzero"`    // a queue, an event store with all its queues, or an observer's namespace
 	Sequence string            `json:"sequence,omitzero"` // that the observers read

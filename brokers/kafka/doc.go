@@ -33,7 +33,8 @@ const (
 	HeaderCodecVersion  = "Countersign-Codec-Version"
 )
 
-// The headers of a dead letter that an older release has published to a topic. Its [HeaderID] is the key that its record had.
+// The headers of a dead letter that an older release has published to a topic. Its [HeaderID] is the key that its
+// record had.
 const (
 	HeaderReason   = "Countersign-Reason"    // why it was rejected
 	HeaderOrigin   = "Countersign-Origin"    // where it was, as topic/partition/offset

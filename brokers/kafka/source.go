@@ -14,16 +14,17 @@ import (
 
 // SourceOptions are the options of [Source]. The zero value is useful.
 type SourceOptions struct {
-	// DropRejected keeps the bodies of messages out of the consumer's store, so a rejected message is lost. Without it, the
-	// store keeps such a message as a dead letter.
+	// DropRejected keeps the bodies of messages out of the consumer's store, so a rejected message is lost. Without it,
+	// the store keeps such a message as a dead letter.
 	DropRejected bool
 
 	// Key returns what identifies the message for its sender. That is rarely the record's Key, which many records share. Nil
 	// takes the header [HeaderID]. If the result is empty, the key is the record's position, such as "orders/3/17": see
 	// [ack.Message].IDIsPosition. It must not change the record.
 	//
-	// A dead letter that an older release has published keeps its key if it returns: Key is first called on a copy that has
-	// the letter's [HeaderSenderID] as its id. If the result is not its [HeaderID], Key is called on the unchanged letter.
+	// A dead letter that an older release has published keeps its key if it returns: Key is first called on a copy that
+	// has the letter's [HeaderSenderID] as its id. If the result is not its [HeaderID], Key is called on the unchanged
+	// letter.
 	Key func(r *kgo.Record) string
 	// Payload returns what the handler gets. Nil takes the record's Value, which is nil for a tombstone. The payload also tells a
 	// repetition from a conflict. The result must be the same each time, and it must not change the record. When a dead letter is
@@ -49,8 +50,8 @@ type SourceOptions struct {
 //     of its log and can't say from where, if the client would resume by timestamp as it does by default.
 //
 // The client needs ConsumerGroup, ConsumeTopics, DisableAutoCommit and FetchIsolationLevel(ReadCommitted). It must not start or
-// reset at the end of a partition. Otherwise Receive takes no record, and returns a [*countersign.MalformedError] for each
-// setting.
+// reset at the end of a partition. Otherwise Receive takes no record, and returns a [*countersign.MalformedError] for
+// each setting.
 //
 // If retention has deleted records before they were read, the source logs an error and goes on. To stop instead, give the client
 // ConsumeStartOffset(NewOffset().AtStart()) and ConsumeResetOffset(NoResetOffset()). Then, and if the client is closed, the error

@@ -20,23 +20,24 @@ type SourceOptions struct {
 	// Key returns what identifies the message for its sender. Nil takes the header Nats-Msg-Id, or, without it, the
 	// message's position in the stream: see [ack.Message].IDIsPosition.
 	//
-	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. With DropRejected, it stays at
-	// the broker instead, and the consumer ends with a [*countersign.MalformedError].
-	// In that replay, the message's Metadata has only its stream, its sequence in the stream and its timestamp.
+	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. With DropRejected, it stays
+	// at the broker instead, and the consumer ends with a [*countersign.MalformedError]. In that replay, the message's
+	// Metadata has only its stream, its sequence in the stream and its timestamp.
 	//
-	// A dead letter that an older release has published keeps its key if it returns: Key is first called on a copy that has
-	// the letter's [HeaderSenderID] as its id. If the result is not its [HeaderID], Key is called on the unchanged letter.
+	// A dead letter that an older release has published keeps its key if it returns: Key is first called on a copy that
+	// has the letter's [HeaderSenderID] as its id. If the result is not its [HeaderID], Key is called on the unchanged
+	// letter.
 	Key func(msg jetstream.Msg) string
 	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
 	// which a relay has published it. Set [jetstream.Msg.Subject] to handle the messages of each subject in order.
 	OrderKey func(msg jetstream.Msg) string
 
-	// JetStream is what [jetstream.New] returns. With it, the source reads its stream's MaxAge, to which a consumer gives no
-	// access. It is optional.
+	// JetStream is what [jetstream.New] returns. With it, the source reads its stream's MaxAge, to which a consumer
+	// gives no access. It is optional.
 	JetStream jetstream.JetStream
 
-	// DropRejected keeps the bodies of messages out of the consumer's store, so a rejected message is lost. Without it, the
-	// store keeps such a message as a dead letter.
+	// DropRejected keeps the bodies of messages out of the consumer's store, so a rejected message is lost. Without it,
+	// the store keeps such a message as a dead letter.
 	DropRejected bool
 }
 
@@ -48,8 +49,9 @@ type SourceOptions struct {
 //   - Its AckWait should be at least as long as the contract's lease, which is 30 seconds by default.
 //   - Leave its MaxDeliver unlimited: a crash during the last delivery leaves the message unhandled. See [ack.LimitedSource].
 //   - The messages of an order key are handled one at a time. To keep their order across processes and crashes too, set MaxAckPending to 1.
-//   - A message that still fails shortly before the end of its Nats-TTL is rejected. So is one near the stream's MaxAge, if
-//     [SourceOptions].JetStream is set. Otherwise the store keeps the body for as long as the message is failing.
+//   - A message that still fails shortly before the end of its Nats-TTL is rejected. So is one near the stream's
+//     MaxAge, if [SourceOptions].JetStream is set. Otherwise the store keeps the body for as long as the message is
+//     failing.
 //   - In a loop of your own, Reject fails and gives the message back, unless [SourceOptions].DropRejected is set.
 //
 // It fetches as many messages at once as can be handled. Without a MaxDeliver, it also fetches ahead for fast handlers, at most as many again.

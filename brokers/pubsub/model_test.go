@@ -35,7 +35,8 @@ type model struct {
 	config   *pubsubpb.Subscription
 	messages []*modelMessage
 	dead     []string // the bodies that the dead-letter policy has taken
-	// extraAttempts is how often a message is delivered beyond the limit of its policy, which is approximate. It can be negative.
+	// extraAttempts is how often a message is delivered beyond the limit of its policy, which is approximate. It can be
+	// negative.
 	extraAttempts int32
 	// failure returns why a valid ack id fails, or "". It can be nil.
 	failure func(body string) string

@@ -28,8 +28,8 @@ type SourceOptions struct {
 	// message's ID. A sender that retries can publish one event twice, with two such IDs: take its own id then.
 	// Key is called concurrently, and must not change msg.
 	//
-	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. If nobody would keep that letter,
-	// the message stays at the broker, and the consumer ends with a [*countersign.MalformedError].
+	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. If nobody would keep that
+	// letter, the message stays at the broker, and the consumer ends with a [*countersign.MalformedError].
 	//
 	// A dead letter that is published again keeps its key: Key is first called on a copy that has the letter's
 	// [HeaderSenderID] as its id. If the result is not the letter's [HeaderID], Key is called on the unchanged letter.
@@ -42,8 +42,8 @@ type SourceOptions struct {
 	// The source checks it if it may read the subscription, and otherwise believes you.
 	ExactlyOnce bool
 
-	// DropRejected keeps the bodies of messages out of the consumer's store. A rejected message is then lost, unless the
-	// source sees a DeadLetterPolicy.
+	// DropRejected keeps the bodies of messages out of the consumer's store. A rejected message is then lost, unless
+	// the source sees a DeadLetterPolicy.
 	DropRejected bool
 }
 
@@ -57,27 +57,29 @@ type SourceOptions struct {
 //   - With EnableMessageOrdering, the messages of an ordering key are handled one after another, and one that fails holds up its key.
 //   - A message that is given back comes again after the delay, which is at most ten minutes. Pub/Sub counts deliveries only
 //     with a DeadLetterPolicy. The delay grows without one too, because the store counts the attempts.
-//   - A rejected message is published to the topic of the DeadLetterPolicy, and acknowledged only after that. The copy gets
-//     [HeaderID] and [HeaderReason] if there is room. Attributes that begin with "goog" are reserved, and get "x-" before their name.
-//   - Without a policy, or if its topic refuses the message as too large or for its schema, the consumer keeps the message as a
-//     dead letter in its store. In a loop of your own, Reject then fails, and the message comes again.
+//   - A rejected message is published to the topic of the DeadLetterPolicy, and acknowledged only after that. The copy
+//     gets [HeaderID] and [HeaderReason] if there is room. Attributes that begin with "goog" are reserved, and get "x-"
+//     before their name.
+//   - Without a policy, or if its topic refuses the message as too large or for its schema, the consumer keeps the
+//     message as a dead letter in its store. In a loop of your own, Reject then fails, and the message comes again.
 //   - With a DeadLetterPolicy, the source is an [ack.LimitedSource]: an outage of the database uses up no attempts. If the subscription
 //     may be ordered too, each pull asks for one message, so that none loses an attempt to an earlier one of its key.
 //   - A redrive from the dead letters gives a message a new id. If that id is the key and the effect may have happened,
-//     a gate never gives the message back, because the policy can take it before its last attempt. It tries again itself, and
-//     makes a dead letter with [HeaderID] if it stops first. After a crash it can't, so set [SourceOptions].Key for a gate.
+//     a gate never gives the message back, because the policy can take it before its last attempt. It tries again
+//     itself, and makes a dead letter with [HeaderID] if it stops first. After a crash it can't, so set
+//     [SourceOptions].Key for a gate.
 //   - A message that still fails shortly before the end of the MessageRetentionDuration is rejected.
 //
 // The source reads the subscription before the first message, and then every minute. Receive returns a
-// [*countersign.MalformedError] if it is no pull subscription, if ExactlyOnce is wrong, or if the dead-letter topic is missing
-// or has no subscription. If the client is closed, or the subscription is
-// deleted or detached, the error matches [countersign.ErrClosed]. If only its topic is deleted, it may still have messages: the source
-// goes on, and reports that once a minute.
+// [*countersign.MalformedError] if it is no pull subscription, if ExactlyOnce is wrong, or if the dead-letter topic is
+// missing or has no subscription. If the client is closed, or the subscription is deleted or detached, the error
+// matches [countersign.ErrClosed]. If only its topic is deleted, it may still have messages: the source goes on, and
+// reports that once a minute.
 //
 // The client needs pubsub.subscriptions.consume, and pubsub.topics.publish on the dead-letter topic. The role of a subscriber
 // lacks pubsub.subscriptions.get. Without that, the source uses a lease of 10 seconds, assumes a retention of seven days,
-// keeps the order of all ordering keys, and sees no DeadLetterPolicy: it can't tell which delivery is the last, and the store
-// keeps rejected messages.
+// keeps the order of all ordering keys, and sees no DeadLetterPolicy: it can't tell which delivery is the last, and the
+// store keeps rejected messages.
 func Source(client *gcppubsub.Client, subscription string, o SourceOptions) ack.Source {
 	if client == nil {
 		return nil

@@ -38,8 +38,8 @@ const (
 	returnIsUnknown                        // the user may not ask
 )
 
-// lifetime returns for how long the broker's answer is reused. The broker logs an error for each question, so the answer
-// of a healthy setup lasts longer. The others must end soon after a repair.
+// lifetime returns for how long the broker's answer is reused. The broker logs an error for each question, so the
+// answer of a healthy setup lasts longer. The others must end soon after a repair.
 func (m returnMeaning) lifetime() time.Duration {
 	if m == returnIsDelay {
 		return time.Minute

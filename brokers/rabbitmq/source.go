@@ -18,8 +18,8 @@ import (
 
 // SourceOptions are the options of [Source]. The zero value is useful.
 type SourceOptions struct {
-	// DropRejected keeps the bodies of messages out of the consumer's store. A rejected message is then lost, unless the
-	// queue's arguments or a policy name a dead-letter exchange.
+	// DropRejected keeps the bodies of messages out of the consumer's store. A rejected message is then lost, unless
+	// the queue's arguments or a policy name a dead-letter exchange.
 	DropRejected bool
 
 	// Key returns what identifies the message for its sender. Nil takes the header [HeaderID], or else the MessageId.
@@ -49,11 +49,12 @@ type SourceOptions struct {
 // repeated header, a table becomes JSON, and a timestamp is given as in RFC 3339. A loop of your own around Receive finds all
 // that in the [ack.EnvelopeDelivery].
 //
-// If the queue has the argument x-dead-letter-exchange, a rejected message is copied there, with [HeaderID], [HeaderReason] and
-// [HeaderQueue]. The original is acknowledged after the broker has routed and confirmed the copy. Otherwise the consumer keeps
-// the message as a dead letter in its store. It also does so if the copy is too large or its queue is full, and if only a policy
-// names the exchange, because a source can't see policies. In a loop of your own, Reject fails and gives the message back if
-// the queue lacks that argument, unless [SourceOptions].DropRejected is set.
+// If the queue has the argument x-dead-letter-exchange, a rejected message is copied there, with [HeaderID],
+// [HeaderReason] and [HeaderQueue]. The original is acknowledged after the broker has routed and confirmed the copy.
+// Otherwise the consumer keeps the message as a dead letter in its store. It also does so if the copy is too large or
+// its queue is full, and if only a policy names the exchange, because a source can't see policies. In a loop of your
+// own, Reject fails and gives the message back if the queue lacks that argument, unless [SourceOptions].DropRejected is
+// set.
 //
 // If the broker has dead-lettered a message from this queue, and the message returns through the default exchange, it
 // gets its first exchange and routing key again, from the header x-death. That applies to shovels and retry queues.

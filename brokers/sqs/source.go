@@ -22,8 +22,8 @@ type SourceOptions struct {
 	// MessageId. SNS and S3 can send one event twice, with two such ids: take their own id from the body then.
 	// The Body of msg is decoded already. Key is called concurrently.
 	//
-	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. If nobody would keep that letter,
-	// the message stays at the broker, and the consumer ends with a [*countersign.MalformedError].
+	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. If nobody would keep that
+	// letter, the message stays at the broker, and the consumer ends with a [*countersign.MalformedError].
 	//
 	// A dead letter that is published again keeps its key: Key is first called on a copy that has the letter's
 	// [HeaderSenderID] as its id. If the result is not the letter's [HeaderID], Key is called on the unchanged letter.
@@ -32,8 +32,8 @@ type SourceOptions struct {
 	// the owner with which a relay has published it. It is called like Key. On a FIFO queue, the group decides instead.
 	OrderKey func(msg types.Message) string
 
-	// DropRejected keeps the bodies of messages out of the consumer's store. A rejected message is then lost, unless the
-	// source sees a RedrivePolicy.
+	// DropRejected keeps the bodies of messages out of the consumer's store. A rejected message is then lost, unless
+	// the source sees a RedrivePolicy.
 	DropRejected bool
 }
 
@@ -46,9 +46,10 @@ type SourceOptions struct {
 //     only with raw message delivery. Without that, they are part of the payload.
 //   - The visibility timeout is the lease. Extensions and delays end 12 hours after the message was received, as SQS demands.
 //   - On a FIFO queue, the messages of a group are handled one after another, and one that fails holds up its group.
-//   - A rejected message is copied to the queue of the RedrivePolicy, and deleted only after that. The copy gets [HeaderID] and
-//     [HeaderReason] if there is room. Without a policy, or if that queue refuses the message as too large or invalid, the
-//     consumer keeps it as a dead letter in its store. In a loop of your own, Reject then fails, and the message comes again.
+//   - A rejected message is copied to the queue of the RedrivePolicy, and deleted only after that. The copy gets
+//     [HeaderID] and [HeaderReason] if there is room. Without a policy, or if that queue refuses the message as too
+//     large or invalid, the consumer keeps it as a dead letter in its store. In a loop of your own, Reject then fails,
+//     and the message comes again.
 //   - A message whose body doesn't fit its [HeaderEncoding] has no key.
 //   - With a RedrivePolicy, the source is an [ack.LimitedSource]: an outage of the database uses up no receives. It reads a FIFO
 //     queue one message at a time then, so that no message loses a receive to an earlier one of its group.
@@ -62,8 +63,8 @@ type SourceOptions struct {
 //
 // The client needs sqs:ReceiveMessage, sqs:DeleteMessage and sqs:ChangeMessageVisibility, and sqs:SendMessage on the dead-letter
 // queue. A name needs sqs:GetQueueUrl too. Without sqs:GetQueueAttributes, the source uses a visibility timeout of 30 seconds,
-// assumes a retention of four days, and sees no RedrivePolicy: it can't tell which delivery is the last, and the store keeps
-// rejected messages.
+// assumes a retention of four days, and sees no RedrivePolicy: it can't tell which delivery is the last, and the store
+// keeps rejected messages.
 func Source(client *awssqs.Client, queue string, o SourceOptions) ack.Source {
 	if client == nil {
 		return nil

@@ -28,12 +28,12 @@ type SourceOptions struct {
 	// Key returns what identifies the message for its sender. Nil takes the message's UUID, which messages of other
 	// clients than Watermill usually lack.
 	//
-	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. With DropRejected, it stays at
-	// the broker instead, and the consumer ends with a [*countersign.MalformedError].
+	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. With DropRejected, it stays
+	// at the broker instead, and the consumer ends with a [*countersign.MalformedError].
 	//
-	// A dead letter that an older release has published keeps its key if it returns with its [MetadataID] as the UUID: Key
-	// is first called on a copy whose UUID is the letter's [MetadataSenderID]. If the result is not MetadataID, Key is
-	// called on the unchanged letter.
+	// A dead letter that an older release has published keeps its key if it returns with its [MetadataID] as the UUID:
+	// Key is first called on a copy whose UUID is the letter's [MetadataSenderID]. If the result is not MetadataID, Key
+	// is called on the unchanged letter.
 	Key func(msg *message.Message) string
 	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
 	// which a relay has published it.
@@ -41,8 +41,8 @@ type SourceOptions struct {
 	// PublishedAt returns when the message was published. Nil: nobody knows, so a gate keeps its records for ever.
 	PublishedAt func(msg *message.Message) time.Time
 
-	// DropRejected keeps the bodies of messages out of the consumer's store, so a rejected message is lost. Without it, the
-	// store keeps such a message as a dead letter.
+	// DropRejected keeps the bodies of messages out of the consumer's store, so a rejected message is lost. Without it,
+	// the store keeps such a message as a dead letter.
 	DropRejected bool
 }
 
@@ -50,8 +50,8 @@ type SourceOptions struct {
 //
 //   - Watermill doesn't say whether the broker has confirmed an acknowledgment, so [ack.Contract].Confirms must be false. The
 //     records stay in the state acknowledgment_pending, and a message that comes again is acknowledged without a second effect.
-//   - It can't reject a message. A rejected one is acknowledged, after the store has got it. In a loop of your own, Reject
-//     fails and gives the message back, unless [SourceOptions].DropRejected is set.
+//   - It can't reject a message. A rejected one is acknowledged, after the store has got it. In a loop of your own,
+//     Reject fails and gives the message back, unless [SourceOptions].DropRejected is set.
 //   - A handler gets the metadata as [ack.Message].Headers.
 //   - The schema version is that of [MetadataSchemaVersion], or 0.
 //   - Many of its subscribers deliver the next message only after the answer to the one before, and none can be asked to wait

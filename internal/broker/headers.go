@@ -73,8 +73,8 @@ func MessageKey(p relay.Publication) string {
 	return ""
 }
 
-// ReadHeaders returns a message with the Key, the Kind, the SchemaVersion, the trace and the WasDeadLetter that the headers
-// have. It ignores the case of names, which some senders and transports change.
+// ReadHeaders returns a message with the Key, the Kind, the SchemaVersion, the trace and the WasDeadLetter that the
+// headers have. It ignores the case of names, which some senders and transports change.
 func ReadHeaders(headers iter.Seq2[string, string]) ack.Message {
 	m := ack.Message{Kind: ReadKind(headers), WasDeadLetter: HasReason(headers)}
 	var version string

@@ -23,8 +23,8 @@ type Marks struct {
 	Urgent bool
 	// Renewal is the lease that the request renews. A database with one writer lets it go first after a stall.
 	Renewal Lease
-	// Waits learns whether the requests of a handler have waited in vain for the store. It also tells a runner's work from
-	// a request: see runner.InBackground.
+	// Waits learns whether the requests of a handler have waited in vain for the store. It also tells a runner's work
+	// from a request: see runner.InBackground.
 	Waits *Waits
 	// Burst counts the requests that have begun together with this one, and are not queued for a commit yet.
 	Burst *atomic.Int64

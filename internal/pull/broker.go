@@ -74,7 +74,8 @@ type Message struct {
 	// Envelope returns the message for a dead letter in the store. If it is nil, that has only the payload.
 	Envelope func() ack.Envelope
 
-	// MayLeaveEarly says that the broker's policy can take the message before its count of deliveries has reached the limit.
+	// MayLeaveEarly says that the broker's policy can take the message before its count of deliveries has reached the
+	// limit.
 	MayLeaveEarly bool
 }
 

@@ -29,7 +29,8 @@ type TriggerState struct {
 
 // A Backlog is what a store has read for [DecideClaimFrom]. It can have more than the claim needs.
 type Backlog struct {
-	// StoreID is a random text that the database has stored before its first claim. It goes into each [occurrence.Claimed].GlobalID.
+	// StoreID is a random text that the database has stored before its first claim. It goes into each
+	// [occurrence.Claimed].GlobalID.
 	StoreID string
 	// Now is the store's time, in UTC and cut to microseconds.
 	Now time.Time

@@ -102,7 +102,8 @@ func (s stall) check(_ any, err error) {
 	require.NoError(s.t, err)
 }
 
-// marker names the hidden tenant also in those records of the shown one that have no tenant, because nobody may see them.
+// marker names the hidden tenant also in those records of the shown one that have no tenant, because nobody may see
+// them.
 func (s stall) marker(class, what string) string {
 	if s.tenant == shownTenant && slices.Contains([]string{"consumer", "gate", "letter", "untenanted", "queueless"}, class) {
 		return hiddenTenant + "-" + class + "-" + what + "-of-" + s.tenant

@@ -65,9 +65,9 @@ func (g *guesser) UnlockEarly(own *driver.Read) {
 // commitUnlockingEarly is [Store.commit] for a transaction whose locks must not wait for the disk.
 //
 //  1. It commits asynchronously, which releases the locks.
-//  2. In the same round trip, a second transaction locks ownRow, and commits synchronously. That writes WAL, and the WAL is flushed in
-//     order, so the first commit is on disk when the second is. A logical message would do too, but change data capture would get one
-//     for each claim. It is sent only if the row was taken.
+//  2. In the same round trip, a second transaction locks ownRow, and commits synchronously. That writes WAL, and the
+//     WAL is flushed in order, so the first commit is on disk when the second is. A logical message would do too, but
+//     change data capture would get one for each claim. It is sent only if the row was taken.
 //  3. If the server has got a synchronous standby meanwhile, [Store.flushWAL] follows, because a batch does not show whether its wait was cancelled.
 //
 // Any error after step 1 is an unknown outcome.

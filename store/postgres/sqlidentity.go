@@ -66,7 +66,8 @@ func isAbsent(err error) bool {
 	return e != nil && strings.HasPrefix(e.Code, "42")
 }
 
-// readIdentity returns the zero identity after a failure. It does not wait for the store's pool, which may be the handle's.
+// readIdentity returns the zero identity after a failure. It does not wait for the store's pool, which may be the
+// handle's.
 func (s *Store) readIdentity(ctx context.Context, query string) (own identity) {
 	ctx, cancel := context.WithTimeout(ctx, pgconfig.ConnectTimeout)
 	defer cancel()

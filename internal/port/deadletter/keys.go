@@ -46,8 +46,8 @@ func KeyOfKeyless(consumer, id string) string {
 	return key
 }
 
-// IsKeyless reports whether the message of a letter had no key when it was delivered. Its MessageID is then the broker's
-// id, until a replay has handled it.
+// IsKeyless reports whether the message of a letter had no key when it was delivered. Its MessageID is then the
+// broker's id, until a replay has handled it.
 func (o Origin) IsKeyless() bool {
 	if o.Handler != "" {
 		return o.Key == KeyOfKeyless(o.Handler, o.Delivery)

@@ -17,6 +17,7 @@ type Port interface {
 type Request struct {
 	// Keys are locked in their order.
 	Keys []once.Key
-	// Own is one of the keys. If it has a record, the caller will write nothing, so the store need not wait for any lock.
+	// Own is one of the keys. If it has a record, the caller will write nothing, so the store need not wait for any
+	// lock.
 	Own once.Key
 }

@@ -42,7 +42,8 @@ type Destinations struct {
 	Leader func(ctx context.Context) (host string, err error)
 	// Backlog counts the messages that a consumer has not acknowledged.
 	Backlog func(ctx context.Context) (int, error)
-	// DeadLetters counts the messages in the dead-letter destination of [Shipping]. It is nil if the broker has no policy for that.
+	// DeadLetters counts the messages in the dead-letter destination of [Shipping]. It is nil if the broker has no
+	// policy for that.
 	DeadLetters func(ctx context.Context) (int, error)
 }
 

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// runKeyless lets a Key function find nothing. The next deployment has a better one, and an operator replays the letter.
-// The sender's repetition then shows whether the replay has found the key that a delivery gets.
+// runKeyless lets a Key function find nothing. The next deployment has a better one, and an operator replays the
+// letter. The sender's repetition then shows whether the replay has found the key that a delivery gets.
 func runKeyless(t *testing.T, topic Topic, kind consumerKind, key KeyRule) {
 	c := newTableConsumer(t, kind, true)
 	c.isFailing.Store(true)

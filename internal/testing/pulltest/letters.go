@@ -14,8 +14,8 @@ import (
 )
 
 // CheckLetterInStore lets a consumer give up the next message of a source, whose queue has no dead-letter destination
-// that takes it. The store must then have the body, without a further attempt. The consumer has stopped when CheckLetterInStore
-// returns.
+// that takes it. The store must then have the body, without a further attempt. The consumer has stopped when
+// CheckLetterInStore returns.
 func CheckLetterInStore(tb testing.TB, s ack.Source, body []byte) {
 	tb.Helper()
 	var attempts atomic.Int64

@@ -259,8 +259,8 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 	return err
 }
 
-// effectsOf returns the effects of an owner that the caller may see. If there are too many, it returns those with the first
-// ids, and the first that are pending. The tellers of a collector share one read.
+// effectsOf returns the effects of an owner that the caller may see. If there are too many, it returns those with the
+// first ids, and the first that are pending. The tellers of a collector share one read.
 func (t *teller) effectsOf(ctx context.Context, owner string) (all []relay.EffectStatus, isAll bool, err error) {
 	f := t.factsOf(record.OwnerSubject(owner))
 	if f.effects != nil {

@@ -13,8 +13,8 @@ import (
 
 var effectsAfter = table.NewQuery(schema.OutboxTable, "", "owner_key effect_id")
 
-// ListSent implements [inspect.Port]. It reads the effects before their owners, so that a concurrent commit can't add an
-// effect whose owner is not known.
+// ListSent implements [inspect.Port]. It reads the effects before their owners, so that a concurrent commit can't add
+// an effect whose owner is not known.
 func ListSent(ctx context.Context, db driver.Reader) ([]inspect.Effect, error) {
 	byOwner := map[int64][]relay.EffectStatus{}
 	err := table.EachPage(ctx, db, effectsAfter, schema.EffectRow{Owner: math.MinInt64}, func(page *table.Read[schema.EffectRow]) error {

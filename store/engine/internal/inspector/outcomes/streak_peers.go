@@ -19,7 +19,8 @@ var (
 	jobsAfter    = table.NewQuery(schema.OccurrenceTable, "queue_key", "number", table.Show("queue_key number trigger_id phase"))
 )
 
-// waitingPhases lacks Leased. While a busy kind fails, some flow that began among the latest failures is always running.
+// waitingPhases lacks Leased. While a busy kind fails, some flow that began among the latest failures is always
+// running.
 var waitingPhases = []schema.Phase{schema.Ready, schema.Delayed}
 
 // hasWaitingPeer reports whether a flow of a streak's kind began between its first and its last flow, and still waits.
