@@ -1,7 +1,6 @@
 package ack
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/countersign/countersign"
@@ -19,10 +18,10 @@ func (c *consumer) Check(ctx context.Context, m Message) error {
 		return nil
 	}
 	var remedy string
-	switch keeper := cmp.Or(m.Keeper, c.keeper); {
-	case keeper == KeptByNobody:
+	switch {
+	case m.Keeper == KeptByNobody:
 		remedy = "turn DropRejected off"
-	case keeper == KeptByStore && c.letters.IsUnsupported(ctx):
+	case m.Keeper == KeptByStore && c.letters.IsUnsupported(ctx):
 		remedy = "use a database that keeps dead letters"
 	default:
 		return nil

@@ -5,7 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/remote/internal/client"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
@@ -28,7 +28,7 @@ func (c *Client) AppendEvents(ctx context.Context, req eventlog.AppendEvents) (e
 	appended, err := client.Call[*pb.AppendEventsRequest, *pb.AppendEventsResponse, eventlog.Appended]{
 		Request: req,
 		Message: m,
-		Trace:   facade.TraceOf(ctx, c.telemetry),
+		Trace:   telemetry.Trace(ctx, c.telemetry),
 		Send:    client.Store.AppendEvents,
 		Decode:  wire.DecodeAppended,
 	}.Do(ctx, c.conn)
@@ -87,10 +87,10 @@ func writeReceipt[Message, Reply any](ctx context.Context, c *Client, ns counter
 	if err := c.conn.Require(ctx, client.EffectReceipts); err != nil {
 		return receipt.Result{}, err
 	}
-	write.Trace = facade.TraceOf(ctx, c.telemetry)
+	write.Trace = telemetry.Trace(ctx, c.telemetry)
 	return write.Do(ctx, c.conn)
 }
 
 func (c *Client) beginAppend(ctx context.Context, ns countersign.Namespace) (_ context.Context, end func(duplicate bool, err error)) {
-	return facade.BeginOperation(ctx, c.telemetry, countersign.Operation{Name: countersign.AppendEvents, Kind: ns.EventStore})
+	return telemetry.Begin(ctx, c.telemetry, countersign.Operation{Name: countersign.AppendEvents, Kind: ns.EventStore})
 }

@@ -3,12 +3,12 @@ package remote
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/remote/internal/client"
 	"github.com/countersign/countersign/remote/internal/wire"
 )
 
-// flowRequests implements [facade.FlowRequests]. Package flow gets it from [Client.ReadOccurrence], also through a user's wrapper.
+// flowRequests implements [flowstore.Requests]. Package flow gets it from [Client.ReadOccurrence], also through a user's wrapper.
 type flowRequests struct{ client *Client }
 
 // check is [Client.check], and also fails if the server is too old.
@@ -19,14 +19,14 @@ func (f flowRequests) check(ctx context.Context, malformed error) error {
 	return f.client.conn.Require(ctx, client.Flows)
 }
 
-func (f flowRequests) Send(ctx context.Context, req facade.FlowSignal) (isDuplicate bool, err error) {
+func (f flowRequests) Send(ctx context.Context, req flowstore.Send) (isDuplicate bool, err error) {
 	if err := f.check(ctx, req.Flow.Check()); err != nil {
 		return false, err
 	}
 	return call(ctx, f.client, req, wire.EncodeSignalFlow, client.Store.SignalFlow, wire.DecodeSignalled)
 }
 
-func (f flowRequests) Cancel(ctx context.Context, req facade.FlowCancel) error {
+func (f flowRequests) Cancel(ctx context.Context, req flowstore.Cancel) error {
 	if err := f.check(ctx, req.Check()); err != nil {
 		return err
 	}
@@ -34,23 +34,23 @@ func (f flowRequests) Cancel(ctx context.Context, req facade.FlowCancel) error {
 	return err
 }
 
-func (f flowRequests) ReadStatus(ctx context.Context, flow facade.FlowRef) (*facade.FlowStatus, error) {
+func (f flowRequests) ReadStatus(ctx context.Context, flow flowstore.Ref) (*flowstore.Status, error) {
 	if err := f.check(ctx, flow.Check()); err != nil {
 		return nil, err
 	}
 	return call(ctx, f.client, flow, wire.EncodeGetFlowStatus, client.Store.GetFlowStatus, wire.DecodeFlowStatus)
 }
 
-func (f flowRequests) ReadEnd(ctx context.Context, flow facade.FlowRef) (*facade.FlowEnd, error) {
+func (f flowRequests) ReadEnd(ctx context.Context, flow flowstore.Ref) (*flowstore.End, error) {
 	if err := f.check(ctx, flow.Check()); err != nil {
 		return nil, err
 	}
 	return f.client.conn.ReadFlowEnd(ctx, flow, 0)
 }
 
-func (f flowRequests) AwaitEnd(ctx context.Context, flow facade.FlowRef) (facade.FlowEnd, error) {
+func (f flowRequests) AwaitEnd(ctx context.Context, flow flowstore.Ref) (flowstore.End, error) {
 	if err := f.check(ctx, flow.Check()); err != nil {
-		return facade.FlowEnd{}, err
+		return flowstore.End{}, err
 	}
 	return f.client.conn.AwaitFlowEnd(ctx, flow)
 }

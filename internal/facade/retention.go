@@ -2,9 +2,7 @@ package facade
 
 import (
 	"context"
-	"time"
 
-	"github.com/countersign/countersign/internal/operating/timetext"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 )
@@ -18,6 +16,3 @@ func NoteJobsForEver(ctx context.Context, db any) error {
 	}
 	return noter.NoteForEver(ctx, inspect.JobRecords, inspect.JobIDRecords, inspect.EvidenceRecords)
 }
-
-// PeriodInWords writes a period of retention as the command prune does, as in "6 minutes".
-func PeriodInWords(period time.Duration) string { return timetext.Words(period) }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/assert"
@@ -47,8 +48,8 @@ func TestProcessesSayWhoHandlesLateWork(t *testing.T) {
 		assert.Contains(t, page, "jobs: mail")
 		assert.NotContains(t, page, "Silent")
 		workers, _ := facade.WorkersOf(n.Open())
-		origin := facade.Origin{Program: "my_<shop>", Host: "<far>", PID: 7, Version: "v0"}
-		require.NoError(t, workers.Attend(t.Context(), facade.Attendance{Worker: "w-1", ID: "stream", Origin: origin}))
+		origin := port.Origin{Program: "my_<shop>", Host: "<far>", PID: 7, Version: "v0"}
+		require.NoError(t, workers.Attend(t.Context(), port.Attendance{Worker: "w-1", ID: "stream", Origin: origin}))
 		page = n.ann.get("?page=processes").text()
 		assert.Contains(t, page, "Several versions of my_<shop> are running: v0 on <far>; v1 on ")
 		assert.Regexp(t, `remote worker: w-1\s*<far>\s*pid 7\s*v0`, page)

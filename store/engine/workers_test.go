@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
@@ -27,21 +28,21 @@ func (d distantDriver) Transact(ctx context.Context, body func(context.Context, 
 	return d.Driver.Transact(ctx, body)
 }
 
-func (s *jobShop) workers() facade.Workers {
+func (s *jobShop) workers() port.Workers {
 	workers, ok := facade.WorkersOf(s.Store)
 	require.True(s, ok)
 	return workers
 }
 
-func attendances(n int) []facade.Attendance {
-	all := make([]facade.Attendance, n)
+func attendances(n int) []port.Attendance {
+	all := make([]port.Attendance, n)
 	for i := range all {
-		all[i] = facade.Attendance{Scope: wholeShop, Worker: fmt.Sprint("idle ", i), ID: "stream"}
+		all[i] = port.Attendance{Scope: wholeShop, Worker: fmt.Sprint("idle ", i), ID: "stream"}
 	}
 	return all
 }
 
-func (s *jobShop) atOnce(all []facade.Attendance, call func(context.Context, facade.Attendance) error) {
+func (s *jobShop) atOnce(all []port.Attendance, call func(context.Context, port.Attendance) error) {
 	var calls sync.WaitGroup
 	for _, a := range all {
 		calls.Go(func() { assert.NoError(s, call(s.Context(), a)) })
@@ -80,7 +81,7 @@ func TestThousandWorkersLeaveInFewTransactions(t *testing.T) {
 		assert.LessOrEqual(t, s.meter.calls, 2)
 
 		s.meter.calls, s.meter.rows = 0, 0
-		s.atOnce(attendances(idle), func(ctx context.Context, a facade.Attendance) error {
+		s.atOnce(attendances(idle), func(ctx context.Context, a port.Attendance) error {
 			_, err := workers.ExpireAbsent(ctx, a)
 			return err
 		})
@@ -99,11 +100,11 @@ func TestRowsOfDeadServersGoWithoutRetention(t *testing.T) {
 		all := attendances(600)
 		s.atOnce(all, workers.Attend)
 		for range 48 {
-			time.Sleep(facade.ConfirmInterval)
+			time.Sleep(port.ConfirmInterval)
 			require.NoError(t, workers.Confirm(t.Context(), all[:1]))
 		}
 		for range 3 { // each sweeps a page
-			require.NoError(t, workers.Attend(t.Context(), facade.Attendance{Scope: wholeShop, Worker: "new", ID: "stream"}))
+			require.NoError(t, workers.Attend(t.Context(), port.Attendance{Scope: wholeShop, Worker: "new", ID: "stream"}))
 		}
 		assert.Equal(t, before+2, s.properties())
 	})
@@ -122,7 +123,7 @@ func TestWatchOfCancellationsCostsTheSameForAnyNumberOfWorkers(t *testing.T) {
 			s.meter.rows = 0
 			ctx, stop := context.WithTimeout(t.Context(), 10*time.Second+time.Millisecond)
 			defer stop()
-			s.workers().WatchCancellations(ctx, wholeShop.EventStore, func(found []facade.CancelledJob) { assert.Empty(t, found) })
+			s.workers().WatchCancellations(ctx, wholeShop.EventStore, func(found []port.CancelledJob) { assert.Empty(t, found) })
 			rows = s.meter.rows
 		})
 		return rows
@@ -135,7 +136,7 @@ func TestWatchOfCancellationsCostsTheSameForAnyNumberOfWorkers(t *testing.T) {
 func TestMalformedAttendanceWritesNothing(t *testing.T) {
 	s := newJobShop(t)
 	before := s.properties()
-	for _, a := range []facade.Attendance{
+	for _, a := range []port.Attendance{
 		{Worker: "w"},
 		{ID: "stream"},
 		{Worker: "w", ID: "stream", Scope: countersign.Scope{Namespace: "without an event store"}},
@@ -206,7 +207,7 @@ func TestOtherProcessesLearnThatARemoteLeaseHasEnded(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, 1, meter.notices)
 
-	dead := facade.Attendance{Scope: wholeShop, Worker: claimed[2].Worker, ID: "stream"}
+	dead := port.Attendance{Scope: wholeShop, Worker: claimed[2].Worker, ID: "stream"}
 	require.NoError(t, s.workers().Attend(t.Context(), dead))
 	_, err = s.workers().ExpireAbsent(t.Context(), dead)
 	require.NoError(t, err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/operating/timetext"
 	"github.com/countersign/countersign/retention"
 )
 
@@ -79,12 +80,12 @@ func logRetention(ctx context.Context, p retention.Policy, log *slog.Logger) {
 	if p.Jobs == 0 {
 		return
 	}
-	periods := []any{"keep", facade.PeriodInWords(p.Jobs)}
+	periods := []any{"keep", timetext.Words(p.Jobs)}
 	if p.JobIDs > 0 && p.JobIDs != app.Forever {
-		periods = append(periods, "keep_job_ids", facade.PeriodInWords(p.JobIDs))
+		periods = append(periods, "keep_job_ids", timetext.Words(p.JobIDs))
 	}
 	if p.Interval > 0 {
-		periods = append(periods, "prune_interval", facade.PeriodInWords(p.Interval))
+		periods = append(periods, "prune_interval", timetext.Words(p.Interval))
 	}
 	log.InfoContext(ctx, "server: finished jobs are deleted after a period", periods...)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/runner"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
 	"github.com/countersign/countersign/store"
@@ -142,7 +143,7 @@ func (c *Conn) noteTimeout(e *exchange) {
 
 func noteIfBusy(ctx context.Context, err error) {
 	if _, isBusy := errors.AsType[*store.BusyError](err); isBusy {
-		facade.NoteBusy(ctx)
+		runner.NoteStarved(ctx)
 	}
 }
 

@@ -5,14 +5,15 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/runner"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
 )
 
 // ReadFlowEnd asks once how a flow has ended, and lets the server wait for that. It returns nil if the flow has not ended.
-func (c *Conn) ReadFlowEnd(ctx context.Context, flow facade.FlowRef, wait time.Duration) (*facade.FlowEnd, error) {
-	return Call[*pb.GetFlowResultRequest, *pb.FlowResult, *facade.FlowEnd]{
+func (c *Conn) ReadFlowEnd(ctx context.Context, flow flowstore.Ref, wait time.Duration) (*flowstore.End, error) {
+	return Call[*pb.GetFlowResultRequest, *pb.FlowResult, *flowstore.End]{
 		Request: flow,
 		Message: wire.EncodeGetFlowResult(flow, wait),
 		Wait:    wait,
@@ -22,7 +23,7 @@ func (c *Conn) ReadFlowEnd(ctx context.Context, flow facade.FlowRef, wait time.D
 }
 
 // AwaitFlowEnd polls until a flow has ended, a poll fails, or the connection is closed.
-func (c *Conn) AwaitFlowEnd(ctx context.Context, flow facade.FlowRef) (facade.FlowEnd, error) {
+func (c *Conn) AwaitFlowEnd(ctx context.Context, flow flowstore.Ref) (flowstore.End, error) {
 	polling, abort := context.WithCancel(ctx)
 	defer abort()
 	defer context.AfterFunc(c.lifetime, abort)()
@@ -36,10 +37,10 @@ func (c *Conn) AwaitFlowEnd(ctx context.Context, flow facade.FlowRef) (facade.Fl
 			_ = runner.Sleep(polling, pollPause)
 		}
 		if ended := c.Check(ctx); ended != nil {
-			return facade.FlowEnd{}, runner.StillPending(ctx, facade.PendingFlow(flow), ended)
+			return flowstore.End{}, runner.StillPending(ctx, facade.PendingFlow(flow), ended)
 		}
 		if err != nil {
-			return facade.FlowEnd{}, err
+			return flowstore.End{}, err
 		}
 	}
 }

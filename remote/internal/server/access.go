@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -86,7 +86,7 @@ func (c *Caller) permitNamespace(ns countersign.Namespace, rights ...Right) erro
 	if err := ns.Check(); err != nil { // without a name, its scope would be the whole event store
 		return err
 	}
-	return c.permit(facade.ScopeOf(ns), rights...)
+	return c.permit(jobstep.Scope(ns), rights...)
 }
 
 func (c *Caller) decide(scope countersign.Scope, hasScope bool, rights []Right) error {
@@ -118,7 +118,7 @@ func (c *Caller) visibleCause(cause countersign.Subject) countersign.Subject {
 func (c *Caller) visibleOccurrence(o occurrence.Occurrence) occurrence.Occurrence {
 	o.Cause = c.visibleCause(o.Cause)
 	o.Receipts = slices.DeleteFunc(slices.Clone(o.Receipts), func(r receipt.Receipt) bool {
-		return !c.sees(facade.ScopeOf(r.Key.Namespace))
+		return !c.sees(jobstep.Scope(r.Key.Namespace))
 	})
 	return o
 }

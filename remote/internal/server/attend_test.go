@@ -9,20 +9,19 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/store"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 // spiedWorkers counts calls, and lets a test replace some.
 type spiedWorkers struct {
-	facade.Workers
+	port.Workers
 	afterAttend  func() error
 	beforeExpire func() error
 	beforeWatch  func()
@@ -35,14 +34,14 @@ func (w *spiedWorkers) install(s *site) {
 	s.db.workers = w
 }
 
-func (w *spiedWorkers) Attend(ctx context.Context, a facade.Attendance) error {
+func (w *spiedWorkers) Attend(ctx context.Context, a port.Attendance) error {
 	if err := w.Workers.Attend(ctx, a); err != nil || w.afterAttend == nil {
 		return err
 	}
 	return w.afterAttend()
 }
 
-func (w *spiedWorkers) ExpireAbsent(ctx context.Context, a facade.Attendance) (int, error) {
+func (w *spiedWorkers) ExpireAbsent(ctx context.Context, a port.Attendance) (int, error) {
 	w.expiries.Add(1)
 	if w.beforeExpire != nil {
 		if err := w.beforeExpire(); err != nil {
@@ -52,12 +51,12 @@ func (w *spiedWorkers) ExpireAbsent(ctx context.Context, a facade.Attendance) (i
 	return w.Workers.ExpireAbsent(ctx, a)
 }
 
-func (w *spiedWorkers) Confirm(ctx context.Context, open []facade.Attendance) error {
+func (w *spiedWorkers) Confirm(ctx context.Context, open []port.Attendance) error {
 	w.confirmed.Add(int64(len(open)))
 	return w.Workers.Confirm(ctx, open)
 }
 
-func (w *spiedWorkers) WatchCancellations(ctx context.Context, eventStore string, found func([]facade.CancelledJob)) {
+func (w *spiedWorkers) WatchCancellations(ctx context.Context, eventStore string, found func([]port.CancelledJob)) {
 	w.watches.Add(1)
 	w.watching.Add(1)
 	defer w.watching.Add(-1)
@@ -253,7 +252,7 @@ func TestOpenStreamsAreConfirmed(t *testing.T) {
 				attending.stop()
 			}
 		}
-		pass(facade.ConfirmInterval)
+		pass(port.ConfirmInterval)
 		assert.EqualValues(t, 2, workers.confirmed.Load())
 	})
 }

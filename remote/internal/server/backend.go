@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
@@ -43,7 +44,7 @@ type backend struct {
 	scheduler  occurrence.Schedules // for the requests of callers
 	transactor store.Transactor
 	schedules  occurrence.Schedules
-	workers    facade.Workers
+	workers    port.Workers
 }
 
 // backendOf finds the parts of a store. A wrapper that lacks a method can be a guard, so no caller's request goes past it. Only the

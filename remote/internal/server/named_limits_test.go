@@ -9,18 +9,17 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
-
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 func provider(concurrency int32) *pb.LimitDefinition {
@@ -303,7 +302,7 @@ func TestLimitKeysCountForTheSizeOfAResponse(t *testing.T) {
 		}
 		res, body := serve(t, db).admin(overJSON).post("ClaimOccurrences", `{"worker": "w", "max": 150, "definitions": {"mail": {"concurrency": 150}}}`)
 		require.Equal(t, 200, res.StatusCode)
-		assert.InDelta(t, facade.RemoteClaimBytes-100_000, len(body), 100_000)
+		assert.InDelta(t, port.RemoteClaimBytes-100_000, len(body), 100_000)
 	})
 }
 

@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 )
@@ -27,8 +27,8 @@ func withNewJobs[Request, Response any](f func(*call, context.Context, *Request)
 
 func isUnknownJob(err error) bool {
 	_, isJob := errors.AsType[*occurrence.UnknownOccurrenceError](err)
-	refusal, isOfFlow := errors.AsType[*facade.FlowRefusedError](err)
-	return isJob || isOfFlow && refusal.Problem == facade.FlowUnknown
+	refusal, isOfFlow := errors.AsType[*flowstore.RefusedError](err)
+	return isJob || isOfFlow && refusal.Problem == flowstore.Unknown
 }
 
 // takeNewJobs returns only retryable errors, because the caller's own request has written nothing.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -21,19 +22,19 @@ const claimGathering = 250 * time.Millisecond
 // A roster has the open Attend streams of a server. It keeps the store from deleting their rows as abandoned, and tells it what their
 // workers claim.
 type roster struct {
-	workers facade.Workers
+	workers port.Workers
 	log     *slog.Logger
 	claimed chan struct{} // has a value if unstored has grown
 
 	mu       sync.Mutex
-	open     map[workerName]map[string]facade.Attendance // by id
-	unstored map[workerName]bool                         // the workers whose duties have changed
+	open     map[workerName]map[string]port.Attendance // by id
+	unstored map[workerName]bool                       // the workers whose duties have changed
 }
 
-func newRoster(workers facade.Workers, log *slog.Logger) *roster {
+func newRoster(workers port.Workers, log *slog.Logger) *roster {
 	return &roster{
 		workers: workers, log: log, claimed: make(chan struct{}, 1),
-		open: map[workerName]map[string]facade.Attendance{}, unstored: map[workerName]bool{},
+		open: map[workerName]map[string]port.Attendance{}, unstored: map[workerName]bool{},
 	}
 }
 
@@ -43,13 +44,13 @@ func rosterName(scope countersign.Scope, worker string) workerName {
 }
 
 // keepConfirming puts a stream on the roster. Call leave when it has ended.
-func (s *Server) keepConfirming(a facade.Attendance) (leave func()) {
+func (s *Server) keepConfirming(a port.Attendance) (leave func()) {
 	r, leaveRoster := s.rosters.join(s, struct{}{}, func() *roster { return newRoster(s.db.workers, s.log) })
 	name := rosterName(a.Scope, a.Worker)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.open[name] == nil {
-		r.open[name] = map[string]facade.Attendance{}
+		r.open[name] = map[string]port.Attendance{}
 	}
 	r.open[name][a.ID] = a
 	return func() {
@@ -89,7 +90,7 @@ func (s *Server) noteClaim(req occurrence.ClaimOccurrences) {
 
 // run does not retry. A row outlasts many intervals, and each confirmation has the duties again.
 func (r *roster) run(ctx context.Context) {
-	for r.storeClaimsFor(ctx, facade.ConfirmInterval) {
+	for r.storeClaimsFor(ctx, port.ConfirmInterval) {
 		r.confirm(ctx, r.take(true))
 	}
 }
@@ -113,7 +114,7 @@ func (r *roster) storeClaimsFor(ctx context.Context, d time.Duration) bool {
 }
 
 // take returns the streams whose duties are not stored yet, or all of them.
-func (r *roster) take(all bool) (streams []facade.Attendance) {
+func (r *roster) take(all bool) (streams []port.Attendance) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for name, open := range r.open {
@@ -125,7 +126,7 @@ func (r *roster) take(all bool) (streams []facade.Attendance) {
 	return streams
 }
 
-func (r *roster) confirm(ctx context.Context, streams []facade.Attendance) {
+func (r *roster) confirm(ctx context.Context, streams []port.Attendance) {
 	if err := r.workers.Confirm(ctx, streams); err != nil && ctx.Err() == nil {
 		r.log.WarnContext(ctx, "remote: the attending workers could not be confirmed", "error", err.Error())
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -49,7 +50,7 @@ func (c *call) admitSchedule(scope countersign.Scope, kind string, req request) 
 	if err := c.admit(scope, req); err != nil {
 		return err
 	}
-	if facade.IsFlow(kind) {
+	if jobstep.IsFlow(kind) {
 		return &countersign.MalformedError{Field: "trigger", Reason: "is that of a flow: schedule a job that starts it"}
 	}
 	return facade.CheckRecord(occurrence.Record{Trigger: kind})

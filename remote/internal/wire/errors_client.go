@@ -11,16 +11,16 @@ import (
 	"time"
 
 	"connectrpc.com/connect/v2"
-	"google.golang.org/protobuf/proto"
-
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/trigger"
+	"google.golang.org/protobuf/proto"
 )
 
 // DecodeError returns the error that an embedded store would return, or nil for nil. req is the core's request, as a value. It
@@ -146,7 +146,7 @@ func scopeOfRequest(req any) countersign.Scope {
 		case countersign.Scope:
 			return scopeOrDefault(value)
 		case countersign.Namespace:
-			return scopeOrDefault(facade.ScopeOf(value))
+			return scopeOrDefault(jobstep.Scope(value))
 		case string:
 			return countersign.Scope{EventStore: cmp.Or(value, countersign.DefaultScope().EventStore)}
 		default:
@@ -182,7 +182,7 @@ func unknownOutcome(req any, cause error) error {
 	ofQueue := func(op string) error { return &occurrence.UnknownOutcomeError{Op: op, Err: cause} }
 	switch r := req.(type) {
 	case nil, trigger.ReadTriggers, occurrence.ReadOccurrence, occurrence.ObserveOccurrences, eventlog.ReadEvents, receipt.Key, receipt.ListReceipts,
-		facade.FlowRef:
+		flowstore.Ref:
 		return nil
 	case trigger.RegisterTriggers:
 		return &trigger.UnknownOutcomeError{Err: cause}
@@ -204,9 +204,9 @@ func unknownOutcome(req any, cause error) error {
 		return ofQueue("cancel")
 	case occurrence.ConfigureLimitKey:
 		return ofQueue("configure")
-	case facade.FlowSignal:
+	case flowstore.Send:
 		return ofQueue("signal")
-	case facade.FlowCancel:
+	case flowstore.Cancel:
 		return ofQueue("cancel")
 	case eventlog.RegisterEventTypes:
 		return &eventlog.UnknownOutcomeError{Op: eventlog.OpRegisterEventTypes, Err: cause}

@@ -6,10 +6,9 @@ import (
 	"slices"
 
 	"connectrpc.com/connect/v2"
-
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
@@ -103,7 +102,7 @@ func encodeDetails(err error, scope countersign.Scope) (description, bool) {
 		d.isWithheld = true
 		m.Details = &pb.Error_Unsettled{Unsettled: encodeReceiptKey(e.Key)}
 
-	case *facade.FlowRefusedError:
+	case *flowstore.RefusedError:
 		return encodeFlowRefusal(e)
 	case *FlowFullError:
 		m.Details = &pb.Error_FlowFull{FlowFull: encodeLimitError(&e.Limit)}
@@ -217,17 +216,17 @@ func decodeDetails(m *pb.Error) error {
 		return &receipt.UnsettledError{Key: decodeReceiptKey(details.Unsettled), Err: errWithheld}
 
 	case *pb.Error_UnknownFlow:
-		return decodeFlowRefusal(details.UnknownFlow, facade.FlowUnknown)
+		return decodeFlowRefusal(details.UnknownFlow, flowstore.Unknown)
 	case *pb.Error_TooLate:
-		return decodeFlowRefusal(details.TooLate, facade.FlowTooLate)
+		return decodeFlowRefusal(details.TooLate, flowstore.TooLate)
 	case *pb.Error_SignalClosed:
-		refusal := decodeFlowRefusal(details.SignalClosed, facade.FlowTooLate)
+		refusal := decodeFlowRefusal(details.SignalClosed, flowstore.TooLate)
 		refusal.IsClosed = true
 		return refusal
 	case *pb.Error_FlowFull:
 		return &FlowFullError{Limit: *decodeLimitError(details.FlowFull)}
 	case *pb.Error_FlowGone:
-		return decodeFlowRefusal(details.FlowGone, facade.FlowNoResult)
+		return decodeFlowRefusal(details.FlowGone, flowstore.NoResult)
 	}
 	return nil
 }
@@ -241,19 +240,19 @@ func decodeLimitError(m *pb.Error_Limit) *countersign.LimitError {
 }
 
 // encodeFlowRefusal returns false for the problems that no call of the server can have.
-func encodeFlowRefusal(e *facade.FlowRefusedError) (description, bool) {
+func encodeFlowRefusal(e *flowstore.RefusedError) (description, bool) {
 	m := &pb.Error{}
 	d := description{code: connect.CodeFailedPrecondition, detail: m}
 	refusal := &pb.Error_FlowRefusal{Scope: EncodeScope(e.Flow.Scope), Flow: e.Flow.Name, FlowId: e.Flow.ID, Reason: e.Reason}
 	switch {
-	case e.Problem == facade.FlowUnknown:
+	case e.Problem == flowstore.Unknown:
 		d.code = connect.CodeNotFound
 		m.Details = &pb.Error_UnknownFlow{UnknownFlow: refusal}
 	case e.IsClosed:
 		m.Details = &pb.Error_SignalClosed{SignalClosed: refusal}
-	case e.Problem == facade.FlowTooLate:
+	case e.Problem == flowstore.TooLate:
 		m.Details = &pb.Error_TooLate{TooLate: refusal}
-	case e.Problem == facade.FlowNoResult:
+	case e.Problem == flowstore.NoResult:
 		m.Details = &pb.Error_FlowGone{FlowGone: refusal}
 	default:
 		return description{}, false
@@ -261,8 +260,8 @@ func encodeFlowRefusal(e *facade.FlowRefusedError) (description, bool) {
 	return d, true
 }
 
-func decodeFlowRefusal(m *pb.Error_FlowRefusal, problem facade.FlowProblem) *facade.FlowRefusedError {
-	return &facade.FlowRefusedError{Flow: decodeFlow(m), Problem: problem, Reason: m.GetReason()}
+func decodeFlowRefusal(m *pb.Error_FlowRefusal, problem flowstore.Problem) *flowstore.RefusedError {
+	return &flowstore.RefusedError{Flow: decodeFlow(m), Problem: problem, Reason: m.GetReason()}
 }
 
 func encodePayloadViolation(v occurrence.Violation) *pb.Error_PayloadViolation {

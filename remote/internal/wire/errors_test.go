@@ -16,13 +16,9 @@ import (
 
 	"connectrpc.com/connect/v2"
 	"connectrpc.com/connect/v2/connectproto"
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
-	"google.golang.org/protobuf/proto"
-
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
@@ -30,6 +26,9 @@ import (
 	"github.com/countersign/countersign/remote/internal/wire"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/trigger"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/proto"
 )
 
 var aWrite = occurrence.CompleteOccurrence{}
@@ -81,16 +80,16 @@ func typedErrors() []typedError {
 		{new(filled[eventlog.AheadError]()), "ahead", connect.CodeFailedPrecondition},
 		{new(filled[receipt.UnknownReceiptError]()), "unknown_receipt", connect.CodeNotFound},
 		{&receipt.UnsettledError{Key: filled[receipt.Key](), Err: errors.New("the server's log has the cause")}, "unsettled", connect.CodeUnavailable},
-		{flowRefusal(facade.FlowUnknown, false), "unknown_flow", connect.CodeNotFound},
-		{flowRefusal(facade.FlowTooLate, false), "too_late", connect.CodeFailedPrecondition},
-		{flowRefusal(facade.FlowTooLate, true), "signal_closed", connect.CodeFailedPrecondition},
-		{flowRefusal(facade.FlowNoResult, false), "flow_gone", connect.CodeFailedPrecondition},
+		{flowRefusal(flowstore.Unknown, false), "unknown_flow", connect.CodeNotFound},
+		{flowRefusal(flowstore.TooLate, false), "too_late", connect.CodeFailedPrecondition},
+		{flowRefusal(flowstore.TooLate, true), "signal_closed", connect.CodeFailedPrecondition},
+		{flowRefusal(flowstore.NoResult, false), "flow_gone", connect.CodeFailedPrecondition},
 		{new(filled[wire.FlowFullError]()), "flow_full", connect.CodeFailedPrecondition},
 	}
 }
 
-func flowRefusal(problem facade.FlowProblem, isClosed bool) error {
-	return &facade.FlowRefusedError{Flow: filled[facade.FlowRef](), Problem: problem, Reason: "it has a reason", IsClosed: isClosed}
+func flowRefusal(problem flowstore.Problem, isClosed bool) error {
+	return &flowstore.RefusedError{Flow: filled[flowstore.Ref](), Problem: problem, Reason: "it has a reason", IsClosed: isClosed}
 }
 
 func TestTypedErrorsArriveWhole(t *testing.T) {

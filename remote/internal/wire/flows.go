@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 )
 
@@ -18,12 +18,12 @@ type flowMessage interface {
 	GetFlowId() string
 }
 
-func decodeFlow(m flowMessage) facade.FlowRef {
-	return facade.FlowRef{Scope: DecodeScope(m.GetScope()), Name: m.GetFlow(), ID: m.GetFlowId()}
+func decodeFlow(m flowMessage) flowstore.Ref {
+	return flowstore.Ref{Scope: DecodeScope(m.GetScope()), Name: m.GetFlow(), ID: m.GetFlowId()}
 }
 
 // EncodeSignalFlow checks and encodes the request.
-func EncodeSignalFlow(r facade.FlowSignal) (*pb.SignalFlowRequest, error) {
+func EncodeSignalFlow(r flowstore.Send) (*pb.SignalFlowRequest, error) {
 	if err := r.Check(); err != nil {
 		return nil, err
 	}
@@ -39,8 +39,8 @@ func EncodeSignalFlow(r facade.FlowSignal) (*pb.SignalFlowRequest, error) {
 }
 
 // DecodeSignalFlow decodes the request.
-func DecodeSignalFlow(m *pb.SignalFlowRequest) facade.FlowSignal {
-	return facade.FlowSignal{
+func DecodeSignalFlow(m *pb.SignalFlowRequest) flowstore.Send {
+	return flowstore.Send{
 		Flow:        decodeFlow(m),
 		Name:        m.GetSignal(),
 		ID:          m.GetSignalId(),
@@ -57,7 +57,7 @@ func DecodeSignalled(m *pb.SignalFlowResponse) (isDuplicate bool, err error) {
 }
 
 // EncodeCancelFlow checks and encodes the request.
-func EncodeCancelFlow(r facade.FlowCancel) (*pb.CancelFlowRequest, error) {
+func EncodeCancelFlow(r flowstore.Cancel) (*pb.CancelFlowRequest, error) {
 	if err := r.Check(); err != nil {
 		return nil, err
 	}
@@ -65,8 +65,8 @@ func EncodeCancelFlow(r facade.FlowCancel) (*pb.CancelFlowRequest, error) {
 }
 
 // DecodeCancelFlow decodes the request. It has no operator.
-func DecodeCancelFlow(m *pb.CancelFlowRequest) facade.FlowCancel {
-	r := facade.FlowCancel{Flow: decodeFlow(m)}
+func DecodeCancelFlow(m *pb.CancelFlowRequest) flowstore.Cancel {
+	r := flowstore.Cancel{Flow: decodeFlow(m)}
 	r.Reason = m.GetReason()
 	return r
 }
@@ -79,7 +79,7 @@ func DecodeCancelledFlow(m *pb.CancelFlowResponse) (id string, err error) {
 }
 
 // EncodeGetFlowStatus checks and encodes the request.
-func EncodeGetFlowStatus(flow facade.FlowRef) (*pb.GetFlowStatusRequest, error) {
+func EncodeGetFlowStatus(flow flowstore.Ref) (*pb.GetFlowStatusRequest, error) {
 	if err := flow.Check(); err != nil {
 		return nil, err
 	}
@@ -87,10 +87,10 @@ func EncodeGetFlowStatus(flow facade.FlowRef) (*pb.GetFlowStatusRequest, error) 
 }
 
 // DecodeGetFlowStatus decodes the request.
-func DecodeGetFlowStatus(m *pb.GetFlowStatusRequest) facade.FlowRef { return decodeFlow(m) }
+func DecodeGetFlowStatus(m *pb.GetFlowStatusRequest) flowstore.Ref { return decodeFlow(m) }
 
 // EncodeFlowStatus encodes the result of GetFlowStatus. status can be nil.
-func EncodeFlowStatus(flow facade.FlowRef, status *facade.FlowStatus) *pb.FlowStatus {
+func EncodeFlowStatus(flow flowstore.Ref, status *flowstore.Status) *pb.FlowStatus {
 	m := &pb.FlowStatus{FlowId: flow.ID}
 	if status != nil {
 		m.Status = string(status.Value)
@@ -99,23 +99,23 @@ func EncodeFlowStatus(flow facade.FlowRef, status *facade.FlowStatus) *pb.FlowSt
 }
 
 // DecodeFlowStatus returns nil if the flow has no status.
-func DecodeFlowStatus(m *pb.FlowStatus) (*facade.FlowStatus, error) {
+func DecodeFlowStatus(m *pb.FlowStatus) (*flowstore.Status, error) {
 	var d decoder
 	d.required("flow's id", m.GetFlowId())
-	var status *facade.FlowStatus
+	var status *flowstore.Status
 	if m.GetStatus() != "" {
-		status = &facade.FlowStatus{Value: decodeJSON(m.GetStatus())}
+		status = &flowstore.Status{Value: decodeJSON(m.GetStatus())}
 	}
 	return decodedResult(&d, status)
 }
 
 // EncodeGetFlowResult encodes the request for a flow that has passed its check.
-func EncodeGetFlowResult(flow facade.FlowRef, wait time.Duration) *pb.GetFlowResultRequest {
+func EncodeGetFlowResult(flow flowstore.Ref, wait time.Duration) *pb.GetFlowResultRequest {
 	return &pb.GetFlowResultRequest{Scope: EncodeScope(flow.Scope), Flow: flow.Name, FlowId: flow.ID, Wait: EncodeDuration(wait)}
 }
 
 // DecodeGetFlowResult decodes the request.
-func DecodeGetFlowResult(m *pb.GetFlowResultRequest) (flow facade.FlowRef, wait time.Duration, err error) {
+func DecodeGetFlowResult(m *pb.GetFlowResultRequest) (flow flowstore.Ref, wait time.Duration, err error) {
 	wait, err = DecodeDuration("wait", m.GetWait())
 	if wait < 0 {
 		err = &countersign.MalformedError{Field: "wait", Reason: "is negative"}
@@ -124,7 +124,7 @@ func DecodeGetFlowResult(m *pb.GetFlowResultRequest) (flow facade.FlowRef, wait 
 }
 
 // EncodeFlowResult encodes the result of GetFlowResult. end is nil if the flow has not ended.
-func EncodeFlowResult(end *facade.FlowEnd) *pb.FlowResult {
+func EncodeFlowResult(end *flowstore.End) *pb.FlowResult {
 	if end == nil {
 		return &pb.FlowResult{State: flowUnfinished}
 	}
@@ -137,16 +137,16 @@ func EncodeFlowResult(end *facade.FlowEnd) *pb.FlowResult {
 }
 
 // DecodeFlowResult returns nil if the flow has not ended.
-func DecodeFlowResult(m *pb.FlowResult) (*facade.FlowEnd, error) {
+func DecodeFlowResult(m *pb.FlowResult) (*flowstore.End, error) {
 	var d decoder
-	end := &facade.FlowEnd{State: facade.FlowState(d.required("state", m.GetState()))}
+	end := &flowstore.End{State: flowstore.State(d.required("state", m.GetState()))}
 	switch end.State {
 	case flowUnfinished:
 		end = nil
-	case facade.FlowCompleted:
+	case flowstore.Completed:
 		end.Result = decodeJSON(m.GetResult())
 	default:
-		end.Failure = &facade.FlowFailure{Text: m.GetError(), Names: m.GetErrorNames()}
+		end.Failure = &flowstore.Failure{Text: m.GetError(), Names: m.GetErrorNames()}
 	}
 	return decodedResult(&d, end)
 }

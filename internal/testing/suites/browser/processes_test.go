@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
@@ -31,16 +32,16 @@ func newFleet(t *testing.T, suffix string) *memory.Store {
 	})
 
 	workers, _ := facade.WorkersOf(db)
-	attend := func(worker string, o facade.Origin) facade.Attendance {
-		a := facade.Attendance{Worker: worker + suffix, ID: "stream", Origin: o}
+	attend := func(worker string, o port.Origin) port.Attendance {
+		a := port.Attendance{Worker: worker + suffix, ID: "stream", Origin: o}
 		require.NoError(t, workers.Attend(t.Context(), a))
 		return a
 	}
-	attend("worker-7KQ2M4XW", facade.Origin{
+	attend("worker-7KQ2M4XW", port.Origin{
 		Program: program, Host: "shop-6d9f7c5b8d-x2x7q" + suffix, PID: 1, Version: "v1.4.0" + suffix, Library: "v0.0.0-20261229045627-2e9039022e00",
 	})
-	attend("resizer", facade.Origin{})
-	require.NoError(t, workers.Leave(t.Context(), attend("mailer-1", facade.Origin{Program: "mailer", Host: "mail-1", PID: 812, Version: "2.1"})))
+	attend("resizer", port.Origin{})
+	require.NoError(t, workers.Leave(t.Context(), attend("mailer-1", port.Origin{Program: "mailer", Host: "mail-1", PID: 812, Version: "2.1"})))
 	require.Eventually(t, func() bool {
 		list, err := ops.ReadProcesses(t.Context(), db)
 		return err == nil && len(list.Processes) == 4

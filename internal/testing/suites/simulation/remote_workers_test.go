@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
@@ -95,8 +96,8 @@ func (w *world) serveRemoteWorkers(ctx context.Context, wg *sync.WaitGroup, p *p
 	}
 }
 
-func (w *world) serveStream(ctx context.Context, p *process, workers facade.Workers, r *remoteWorker, stream int) {
-	a := facade.Attendance{Scope: remoteQueue, Worker: r.name, ID: fmt.Sprint(stream), SentAt: time.Now(), Process: r.name}
+func (w *world) serveStream(ctx context.Context, p *process, workers port.Workers, r *remoteWorker, stream int) {
+	a := port.Attendance{Scope: remoteQueue, Worker: r.name, ID: fmt.Sprint(stream), SentAt: time.Now(), Process: r.name}
 	givenUp := time.AfterFunc(streamTimeout, func() { r.change(func() { r.hasStream = false }) })
 	err := workers.Attend(ctx, a)
 	if givenUp.Stop() {
