@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"context"
 	"regexp"
 	"strconv"
 	"strings"
@@ -11,24 +10,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
 )
-
-// An ErasureReader is a [Reader] with the reads for the plan of an erasure.
-type ErasureReader interface {
-	// ScanNames is [Reader.Scan]. It also follows what the known records have caused, and need not return those again.
-	ScanNames(ctx context.Context, scopes []countersign.Scope, id string, known []countersign.Subject) (Scanned, error)
-
-	// ReadErasable returns those of these jobs that exist.
-	ReadErasable(ctx context.Context, jobs []occurrence.ReadOccurrence) ([]ErasableJob, error)
-
-	// ScanUnlinked visits the outbox messages that no cause may lead to: they have none, or it is a job that was pruned or erased.
-	ScanUnlinked(ctx context.Context, scopes []countersign.Scope, visit func(UnlinkedMessage)) error
-
-	// ScanSteps reads the names of all steps that can have a result, and returns those that have the id as a part, job by job.
-	ScanSteps(ctx context.Context, id string) ([]receipt.Key, error)
-}
 
 // Scanned has the records that have an id, and all that they may have caused.
 type Scanned struct {
@@ -54,7 +37,7 @@ func (m SentMessage) Subject() countersign.Subject {
 	return countersign.NewSubject(countersign.EffectSubject, m.Owner, m.ID)
 }
 
-// An UnlinkedMessage is a result of [ErasureReader.ScanUnlinked].
+// An UnlinkedMessage is a result of [Reader.ScanUnlinked].
 type UnlinkedMessage struct {
 	SentMessage
 	Payload []byte

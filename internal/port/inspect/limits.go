@@ -1,17 +1,9 @@
 package inspect
 
 import (
-	"context"
-
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 )
-
-// A SettingsReader is a [Reader] that also knows what the workers' code says about triggers.
-type SettingsReader interface {
-	// ReadSettings returns the settings of all triggers in some queues, in no particular order. It reads no jobs.
-	ReadSettings(ctx context.Context, scopes []countersign.Scope) ([]TriggerSettings, error)
-}
 
 // TriggerSettings are the settings of a trigger in one queue.
 type TriggerSettings struct {
@@ -19,6 +11,9 @@ type TriggerSettings struct {
 	Trigger string
 	Stored  occurrence.Settings    // what was never set is zero
 	Code    *occurrence.Definition // that a claim has applied last; nil if none has brought one
+
+	// HasOnlyStored says that the store does not tell where its values come from. Stored then includes the defaults.
+	HasOnlyStored bool
 
 	// IsRateLimitRemoved says that the first definition will not bring its rate limit.
 	IsRateLimitRemoved bool

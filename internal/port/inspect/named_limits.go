@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"context"
 	"fmt"
 	"net/url"
 	"strings"
@@ -11,19 +10,6 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/occurrence"
 )
-
-// A NamedLimitReader is a [Reader] that also knows the named limits.
-type NamedLimitReader interface {
-	// ReadNamedLimits returns the limits of an event store that some kind uses, sorted by name.
-	ReadNamedLimits(ctx context.Context, eventStore string) ([]NamedLimit, error)
-
-	// ReadLimitKeys returns one entry for each key, also for one that is not in use.
-	ReadLimitKeys(ctx context.Context, limit NamedLimit, keys []string) ([]LimitKeyUse, error)
-
-	// SampleLimitKeys returns the stored keys of a limit. Of very many, it returns the first ones, and those of the jobs that run or are
-	// due next.
-	SampleLimitKeys(ctx context.Context, limit NamedLimit) (keys []LimitKeyUse, isCut bool, err error)
-}
 
 // A NamedLimit is what is stored of a limit.
 type NamedLimit struct {

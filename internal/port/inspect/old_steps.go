@@ -2,7 +2,6 @@ package inspect
 
 import (
 	"cmp"
-	"context"
 	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
@@ -17,12 +16,6 @@ type OldStep struct {
 	Round  int
 	IsUndo bool
 	SentAt time.Time
-}
-
-// An OldStepReader is a [Reader] that can look into the histories of flows. Every reader of the engine is one.
-type OldStepReader interface {
-	// FindOldSteps returns the result of [FindOldStep] for those of the flows that have one, by their ids.
-	FindOldSteps(ctx context.Context, flows []occurrence.ReadOccurrence, now time.Time) (map[string]OldStep, error)
 }
 
 // MayHaveOldStep reports whether a job is a flow that has run, and is old enough to have an [OldStep].

@@ -1,27 +1,13 @@
 package inspect
 
 import (
-	"context"
 	"math"
 	"time"
 
 	"github.com/countersign/countersign"
 )
 
-// An OutcomeReader is a [Reader] that can tell how jobs and flows have ended.
-type OutcomeReader interface {
-	// CountOutcomes counts the jobs that have ended in a period. The number of rows that it reads is bounded, whatever
-	// the number of jobs. The result says which counts that has made inexact.
-	CountOutcomes(ctx context.Context, req CountOutcomes) (OutcomeReport, error)
-
-	// FindFailureStreaks returns a streak for each kind whose latest flows in these queues have all failed, sorted by
-	// kind. It passes over cancelled flows. length is the number of flows in a streak, and is at least 1.
-	//
-	// It leaves a kind out if it finds a flow that began among those of the streak, and that still waits.
-	FindFailureStreaks(ctx context.Context, scopes []countersign.Scope, length int) ([]FailureStreak, error)
-}
-
-// CountOutcomes is the request of [OutcomeReader.CountOutcomes].
+// CountOutcomes is the request of [Reader.CountOutcomes].
 type CountOutcomes struct {
 	Triggers     []QueueTrigger
 	Since, Until time.Time // both belong to the period
@@ -34,7 +20,7 @@ type QueueTrigger struct {
 	Trigger string
 }
 
-// An OutcomeReport is the result of [OutcomeReader.CountOutcomes].
+// An OutcomeReport is the result of [Reader.CountOutcomes].
 type OutcomeReport struct {
 	// Counts has the triggers that were read. The value is nil if no job has ended in the period.
 	Counts map[QueueTrigger]*OutcomeCounts

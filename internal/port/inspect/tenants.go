@@ -9,27 +9,6 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// A TenantReader is a [Reader] with the reads for the erasure of a tenant. The scans read whole tables in pages, without payloads.
-type TenantReader interface {
-	// ScanJobs visits the jobs of some queues, those of each queue in the order of their numbers.
-	ScanJobs(ctx context.Context, scopes []countersign.Scope, visit func(LinkedJob)) error
-
-	// ScanSent visits all outbox messages, except those of erased owners.
-	ScanSent(ctx context.Context, visit func(SentMessage)) error
-
-	// ScanReceived returns the messages and deliveries, including calls, whose ids isWanted accepts.
-	ScanReceived(ctx context.Context, isWanted func(id string) bool) ([]countersign.Subject, error)
-
-	// ListEventStoresWith returns the event stores in which a namespace has a queue or events.
-	ListEventStoresWith(ctx context.Context, namespace string) ([]string, error)
-
-	// HasRecords reports whether a namespace has a job, a schedule or events. It needs only indexes.
-	HasRecords(ctx context.Context, ns countersign.Namespace) (bool, error)
-
-	// ListUnpaused returns the triggers of a queue that no operator has paused.
-	ListUnpaused(ctx context.Context, scope countersign.Scope) ([]string, error)
-}
-
 // A LinkedJob has what leads to a job, and whether it can still run.
 type LinkedJob struct {
 	Scope                         countersign.Scope

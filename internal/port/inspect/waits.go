@@ -1,21 +1,11 @@
 package inspect
 
 import (
-	"context"
 	"time"
 
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 )
-
-// A WaitReader is a [Reader] that can tell why jobs wait. Every reader of the engine is one.
-type WaitReader interface {
-	// ReadWaits returns why the waiting ones among some jobs wait, by their ids. A running job that has had a failure has an entry
-	// too: its Reason is retrying or held, or empty if it has recovered. ReadWaits leaves out jobs that have moved on since they
-	// were read. It reads nothing if no job needs an entry, and its reads grow only with the longest chain of flows that
-	// wait for each other.
-	ReadWaits(ctx context.Context, jobs []occurrence.Occurrence) (map[string]JobWait, error)
-}
 
 // A JobWait says why a job waits.
 type JobWait struct {

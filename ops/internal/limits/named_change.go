@@ -70,7 +70,7 @@ func (c *namedChange) try(ctx context.Context) error {
 	if v.changes, err = recentLimitChanges(ctx, v.View); err != nil {
 		return err
 	}
-	keys, err := v.reader.ReadLimitKeys(ctx, limit, []string{c.address.Key})
+	keys, err := v.Reader.ReadLimitKeys(ctx, limit, []string{c.address.Key})
 	if err != nil {
 		return err
 	}

@@ -100,7 +100,7 @@ func (v *View) CheckCall(ctx context.Context, i *model.Item) error {
 		return err
 	}
 	checkCaller(i, job)
-	errs, err := v.readDoubts(ctx, []occurrence.ReadOccurrence{{Scope: job.Scope, ID: job.ID}})
+	errs, err := v.Reader.ReadDoubts(ctx, []occurrence.ReadOccurrence{{Scope: job.Scope, ID: job.ID}})
 	for key, text := range errs {
 		if DeliverySubject(key) == i.Subject {
 			i.Error = text

@@ -9,16 +9,16 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 )
 
-// A plainReader implements [inspect.Reader] for a store that offers none. It asks queue by queue, and finds no prefixes.
+// A plainReader implements [inspect.Reader] for an adapter. It asks queue by queue, through the public methods.
+// plain_gaps.go has the reads that those can't answer.
 type plainReader struct{ db store.Backend }
 
 func (plainReader) Now(context.Context) (time.Time, error) { return time.Now(), nil }
@@ -100,14 +100,6 @@ func (p plainReader) FindSchedules(ctx context.Context, scopes []countersign.Sco
 	return found, nil
 }
 
-func (p plainReader) FindTicks(context.Context, countersign.Scope, occurrence.Schedule, inspect.Depth) (ids []string, isPartial bool, err error) {
-	return nil, false, Unsupported(p.db, "a search for the jobs of a schedule")
-}
-
-func (p plainReader) Scan(context.Context, []countersign.Scope, string) ([]countersign.Subject, error) {
-	return nil, Unsupported(p.db, "Scan")
-}
-
 func (p plainReader) FindJobsByID(ctx context.Context, scopes []countersign.Scope, prefix string, _ int) ([]occurrence.Occurrence, error) {
 	if len(prefix) < JobIDDigits {
 		return nil, nil
@@ -148,10 +140,6 @@ func (p plainReader) FindCaused(ctx context.Context, req inspect.FindCaused) (in
 	return inspect.Caused{Jobs: jobs, IsPartial: isPartial}, err
 }
 
-func (p plainReader) ListEffects(context.Context, inspect.ListEffects) ([]inspect.Effect, string, error) {
-	return nil, "", Unsupported(p.db, "a list of pending effects")
-}
-
 func (p plainReader) ReadPartitions(ctx context.Context, reqs []eventlog.ReadPartitions) (map[eventlog.ObserverKey][]eventlog.Partition, error) {
 	found := map[eventlog.ObserverKey][]eventlog.Partition{}
 	for _, req := range reqs {
@@ -164,30 +152,45 @@ func (p plainReader) ReadPartitions(ctx context.Context, reqs []eventlog.ReadPar
 	return found, nil
 }
 
-func (plainReader) FindRefused(context.Context, string) ([]ack.RefusedDelivery, error) {
-	return nil, nil
+func (p plainReader) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
+	return p.db.ListQueues(ctx)
 }
 
-func (plainReader) FindByPrefix(context.Context, string, int) (inspect.Found, error) {
-	return inspect.Found{}, nil
+func (p plainReader) ListEventStoresWith(ctx context.Context, namespace string) (stores []string, _ error) {
+	scopes, err := p.db.ListQueues(ctx)
+	for _, scope := range scopes {
+		if scope.Namespace == namespace {
+			stores = append(stores, scope.EventStore)
+		}
+	}
+	return stores, err
 }
 
-func (p plainReader) ListOwners(context.Context, inspect.ListOwners) ([]durable.Head, error) {
-	return nil, Unsupported(p.db, "a list of owners")
+// HasRecords takes a queue for a record.
+func (p plainReader) HasRecords(ctx context.Context, ns countersign.Namespace) (bool, error) {
+	stores, err := p.ListEventStoresWith(ctx, ns.Name)
+	return slices.Contains(stores, ns.EventStore), err
 }
 
-func (plainReader) ReadCommitTimes(context.Context, string, uint64, int) (map[uint64]time.Time, error) {
-	return nil, nil
+func (p plainReader) ReadSettings(ctx context.Context, scopes []countersign.Scope) (all []inspect.TriggerSettings, _ error) {
+	for _, scope := range scopes {
+		triggers, err := p.db.ReadQueue(ctx, scope)
+		if err != nil {
+			return nil, err
+		}
+		for _, t := range triggers {
+			all = append(all, inspect.TriggerSettings{Scope: scope, Trigger: t.Trigger, Stored: t.Settings, HasOnlyStored: true})
+		}
+	}
+	return all, nil
 }
 
-func (plainReader) ListProcesses(context.Context, time.Time, string) ([]inspect.Process, string, error) {
-	return nil, "", nil
-}
-
-func (plainReader) ListLeaseHolders(context.Context, []countersign.Scope, time.Time) ([]string, error) {
-	return nil, nil
-}
-
-func (plainReader) FindJobsOfWorker(context.Context, []countersign.Scope, string, int) ([]occurrence.Occurrence, error) {
-	return nil, nil
+// ReadErasable takes a job for erased if it has neither a payload nor a response.
+func (p plainReader) ReadErasable(ctx context.Context, places []occurrence.ReadOccurrence) (all []inspect.ErasableJob, _ error) {
+	jobs, err := p.FindJobsAt(ctx, places) // with their payloads and receipts
+	for _, o := range jobs {
+		hasResponse := slices.ContainsFunc(o.Receipts, func(r receipt.Receipt) bool { return len(r.Response) > 0 })
+		all = append(all, inspect.ErasableJob{Occurrence: o, IsErased: len(o.Payload) == 0 && !hasResponse})
+	}
+	return all, err
 }

@@ -60,11 +60,7 @@ func findUnlistedQueues(ctx context.Context, db store.Backend) (missing []counte
 		if !isEngine {
 			continue
 		}
-		reader, canList := engine.NewReader().(inspect.OriginReader)
-		if !canList {
-			continue
-		}
-		all, err := reader.ListQueues(ctx)
+		all, err := engine.NewReader().ListQueues(ctx)
 		if err != nil {
 			return nil, err
 		}

@@ -8,7 +8,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/engine/internal/inspector/history"
@@ -16,9 +15,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var _ inspect.DoubtReader = (*inspector)(nil)
-
-// ReadErrorsOfCalls implements [inspect.DoubtReader].
+// ReadErrorsOfCalls implements [inspect.Reader].
 func (in *inspector) ReadErrorsOfCalls(ctx context.Context, scopes []countersign.Scope, calls []ack.Record) (map[string]string, error) {
 	queues, err := in.keysOf(ctx, scopes)
 	if err != nil {
@@ -35,7 +32,7 @@ func (in *inspector) ReadErrorsOfCalls(ctx context.Context, scopes []countersign
 	return in.readErrorsInNotes(ctx, notes)
 }
 
-// ReadDoubts implements [inspect.DoubtReader]. The receipts after the notes can be large, so it reads the keys first.
+// ReadDoubts implements [inspect.Reader]. The receipts after the notes can be large, so it reads the keys first.
 func (in *inspector) ReadDoubts(ctx context.Context, jobs []occurrence.ReadOccurrence) (map[string]string, error) {
 	starts := make([]receipt.Key, len(jobs))
 	for i, job := range jobs {

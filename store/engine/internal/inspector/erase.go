@@ -19,7 +19,7 @@ import (
 
 var sumByID = table.With(jobqueue.PlaceByID, table.Show("queue_key occurrence_id number payload_sum"))
 
-// ReadErasable implements [inspect.ErasureReader].
+// ReadErasable implements [inspect.Reader].
 func (in *inspector) ReadErasable(ctx context.Context, jobs []occurrence.ReadOccurrence) (found []inspect.ErasableJob, err error) {
 	if _, err := in.keysOf(ctx, nil); err != nil {
 		return nil, err

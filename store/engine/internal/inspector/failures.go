@@ -12,7 +12,7 @@ import (
 
 var failuresOfJob = table.With(schema.OccurrenceAt, table.Show("queue_key number phase acts"))
 
-// ReadFailures implements [inspect.FailureReader].
+// ReadFailures implements [inspect.Reader].
 func (in *inspector) ReadFailures(ctx context.Context, job occurrence.ReadOccurrence) ([]failurelog.Failure, error) {
 	places, err := in.placesByID(ctx, []countersign.Scope{job.Scope}, job.ID, 1)
 	if err != nil || len(places) == 0 {

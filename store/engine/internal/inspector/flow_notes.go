@@ -17,9 +17,7 @@ import (
 
 var phaseAt = table.With(schema.OccurrenceAt, table.Show("queue_key number phase"))
 
-var _ inspect.FlowNoteReader = (*inspector)(nil)
-
-// ReadFlowNotes implements [inspect.FlowNoteReader]. It passes over damaged receipts, which Verify reports.
+// ReadFlowNotes implements [inspect.Reader]. It passes over damaged receipts, which Verify reports.
 func (in *inspector) ReadFlowNotes(ctx context.Context, jobs []occurrence.Occurrence) (map[string]inspect.FlowNote, error) {
 	read := table.Find(jobqueue.ReceiptByKey)
 	for _, o := range jobs {
@@ -104,9 +102,7 @@ func entryKey(list flowstore.List, o occurrence.Occurrence) receipt.Key {
 	return list.Key(o.Scope, o.Trigger, o.Number, o.ID)
 }
 
-var _ inspect.OldStepReader = (*inspector)(nil)
-
-// FindOldSteps implements [inspect.OldStepReader].
+// FindOldSteps implements [inspect.Reader].
 func (in *inspector) FindOldSteps(ctx context.Context, flows []occurrence.ReadOccurrence, now time.Time) (map[string]inspect.OldStep, error) {
 	return history.FindOldSteps(ctx, in.db, flows, now)
 }

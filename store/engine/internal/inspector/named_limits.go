@@ -24,12 +24,10 @@ const (
 )
 
 var (
-	_ inspect.NamedLimitReader = (*inspector)(nil)
-
 	limitKeysAfter = table.With(jobqueue.PlacesAfter, table.Show("queue_key number trigger_id phase at limit_key"))
 )
 
-// ReadNamedLimits implements [inspect.NamedLimitReader].
+// ReadNamedLimits implements [inspect.Reader].
 func (in *inspector) ReadNamedLimits(ctx context.Context, eventStore string) ([]inspect.NamedLimit, error) {
 	defined := table.Find(limits.LimitsOf, schema.LimitRow{EventStore: eventStore})
 	bound := table.Find(limits.TriggersOf, schema.LimitedTriggerRow{EventStore: eventStore})
@@ -76,7 +74,7 @@ func limitRowOf(limit inspect.NamedLimit) schema.LimitRow {
 	return schema.LimitRow{EventStore: limit.EventStore, LimitDefinition: definition, Override: schema.LimitValues(limit.Override).Encode()}
 }
 
-// ReadLimitKeys implements [inspect.NamedLimitReader].
+// ReadLimitKeys implements [inspect.Reader].
 func (in *inspector) ReadLimitKeys(ctx context.Context, limit inspect.NamedLimit, keys []string) ([]inspect.LimitKeyUse, error) {
 	now, err := in.Now(ctx)
 	if err != nil {
@@ -95,7 +93,7 @@ func (in *inspector) ReadLimitKeys(ctx context.Context, limit inspect.NamedLimit
 	return all, err
 }
 
-// SampleLimitKeys implements [inspect.NamedLimitReader].
+// SampleLimitKeys implements [inspect.Reader].
 func (in *inspector) SampleLimitKeys(ctx context.Context, limit inspect.NamedLimit) (keys []inspect.LimitKeyUse, isCut bool, err error) {
 	emptyKey := schema.LimitKeyRow{EventStore: limit.EventStore, Limit: limit.Name}
 	empty := table.Find(limits.KeyByName, emptyKey)

@@ -17,7 +17,7 @@ var (
 	effectKinds  = table.With(schema.EffectByID, table.Show("owner_key effect_id kind"))
 )
 
-// NameJobs implements [inspect.Namer].
+// NameJobs implements [inspect.Reader].
 func (in *inspector) NameJobs(ctx context.Context, scopes []countersign.Scope, ids []string) (jobs []occurrence.Occurrence, erased []string, err error) {
 	queues, err := in.keysOf(ctx, scopes)
 	if err != nil {
@@ -50,7 +50,7 @@ func (in *inspector) NameJobs(ctx context.Context, scopes []countersign.Scope, i
 	return jobs, erased, nil
 }
 
-// NameEffects implements [inspect.Namer].
+// NameEffects implements [inspect.Reader].
 func (in *inspector) NameEffects(ctx context.Context, effects []inspect.EffectID) (map[inspect.EffectID]string, error) {
 	owners := table.Find(ownerKeyByID)
 	idsOf := map[string][]string{}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/inspector/waits"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -13,9 +12,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var _ inspect.OrderReader = (*inspector)(nil)
-
-// FindJobAhead implements [inspect.OrderReader].
+// FindJobAhead implements [inspect.Reader].
 func (in *inspector) FindJobAhead(ctx context.Context, job occurrence.ReadOccurrence) (occurrence.Occurrence, bool, error) {
 	behind, err := in.FindJobsAt(ctx, []occurrence.ReadOccurrence{job})
 	if err != nil || len(behind) == 0 || behind[0].OrderKey == "" {

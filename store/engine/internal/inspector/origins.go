@@ -26,8 +26,6 @@ import (
 //  3. if those are too many, the parked ones and the ones that have failed, which have indexes of their own;
 //  4. for each cause, the places that its request names.
 
-var _ inspect.OriginReader = (*inspector)(nil)
-
 const originColumns = "owner_key effect_id accepted_at kind phase receipt_id committed_at " + schema.OriginColumns
 
 var (
@@ -72,7 +70,7 @@ func (s *outboxSample) add(rows []schema.EffectRow) {
 	}
 }
 
-// FindSent implements [inspect.OriginReader].
+// FindSent implements [inspect.Reader].
 func (in *inspector) FindSent(ctx context.Context, req inspect.FindSent) (sent inspect.Sent, err error) {
 	if in.outbox == nil {
 		if in.outbox, err = in.sampleOutbox(ctx, req.IsThorough); err != nil {
@@ -234,7 +232,7 @@ func (in *inspector) samplePlaces(ctx context.Context, s *outboxSample, req insp
 	return nil
 }
 
-// FindGeneratedIDs implements [inspect.OriginReader].
+// FindGeneratedIDs implements [inspect.Reader].
 func (in *inspector) FindGeneratedIDs(ctx context.Context, jobs []occurrence.ReadOccurrence) (map[string]bool, error) {
 	if _, err := in.keysOf(ctx, nil); err != nil {
 		return nil, err
@@ -254,7 +252,7 @@ func (in *inspector) FindGeneratedIDs(ctx context.Context, jobs []occurrence.Rea
 	return isGenerated, err
 }
 
-// ListQueues implements [inspect.OriginReader].
+// ListQueues implements [inspect.Reader].
 func (in *inspector) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
 	return counts.ListQueues(ctx, in.db, nil)
 }

@@ -8,9 +8,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/inspector/outcomes"
 )
 
-var _ inspect.OutcomeReader = (*inspector)(nil)
-
-// CountOutcomes implements [inspect.OutcomeReader].
+// CountOutcomes implements [inspect.Reader].
 func (in *inspector) CountOutcomes(ctx context.Context, req inspect.CountOutcomes) (inspect.OutcomeReport, error) {
 	if _, err := in.keysOf(ctx, nil); err != nil { // it reads all queues
 		return inspect.OutcomeReport{}, err
@@ -18,7 +16,7 @@ func (in *inspector) CountOutcomes(ctx context.Context, req inspect.CountOutcome
 	return outcomes.Count(ctx, in.db, in.keys, req)
 }
 
-// FindFailureStreaks implements [inspect.OutcomeReader].
+// FindFailureStreaks implements [inspect.Reader].
 func (in *inspector) FindFailureStreaks(ctx context.Context, scopes []countersign.Scope, length int) ([]inspect.FailureStreak, error) {
 	triggers, err := in.triggersOf(ctx, inspect.ListJobs{Scopes: scopes, Flows: true})
 	if err != nil {

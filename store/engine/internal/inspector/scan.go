@@ -110,7 +110,7 @@ func (in *inspector) Scan(ctx context.Context, scopes []countersign.Scope, id st
 	return s.found, s.err
 }
 
-// ScanNames implements [inspect.ErasureReader].
+// ScanNames implements [inspect.Reader].
 func (in *inspector) ScanNames(ctx context.Context, scopes []countersign.Scope, id string, known []countersign.Subject) (inspect.Scanned, error) {
 	s, err := in.scan(ctx, scopes, id, known)
 	if err != nil {

@@ -72,7 +72,7 @@ func (s *nameScan) addSent(owner string, row schema.EffectRow) {
 	}
 }
 
-// ScanUnlinked implements [inspect.ErasureReader].
+// ScanUnlinked implements [inspect.Reader].
 func (in *inspector) ScanUnlinked(ctx context.Context, scopes []countersign.Scope, visit func(inspect.UnlinkedMessage)) error {
 	queues, err := in.keysOf(ctx, scopes)
 	if err != nil {
@@ -186,7 +186,7 @@ func (in *inspector) readPayloads(ctx context.Context, unread []schema.EffectRow
 	return nil
 }
 
-// ScanSteps implements [inspect.ErasureReader].
+// ScanSteps implements [inspect.Reader].
 func (in *inspector) ScanSteps(ctx context.Context, id string) (steps []receipt.Key, err error) {
 	err = table.EachPage(ctx, in.db, stepNamesAfter, receipt.Receipt{}, func(page *table.Read[receipt.Receipt]) error {
 		for row := range page.Each {

@@ -11,9 +11,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var _ inspect.SettingsReader = (*inspector)(nil)
-
-// ReadSettings implements [inspect.SettingsReader].
+// ReadSettings implements [inspect.Reader].
 func (in *inspector) ReadSettings(ctx context.Context, scopes []countersign.Scope) ([]inspect.TriggerSettings, error) {
 	keys, err := in.keysOf(ctx, scopes)
 	if err != nil {

@@ -16,8 +16,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var _ inspect.TenantReader = (*inspector)(nil)
-
 // LinkColumns are those of an [inspect.LinkedJob].
 const LinkColumns = "queue_key number trigger_id phase at order_key idempotency_id ended_at cause unique_key limit_key"
 
@@ -28,7 +26,7 @@ var (
 	sequencesOfNamespace = table.NewQuery(schema.SequenceTable, "event_store namespace", "")
 )
 
-// ScanJobs implements [inspect.TenantReader].
+// ScanJobs implements [inspect.Reader].
 func (in *inspector) ScanJobs(ctx context.Context, scopes []countersign.Scope, visit func(inspect.LinkedJob)) error {
 	queues, err := in.keysOf(ctx, scopes)
 	if err != nil {
@@ -61,7 +59,7 @@ func LinkedJobOf(scope countersign.Scope, r schema.OccurrenceRow) inspect.Linked
 	return job
 }
 
-// ScanSent implements [inspect.TenantReader].
+// ScanSent implements [inspect.Reader].
 func (in *inspector) ScanSent(ctx context.Context, visit func(inspect.SentMessage)) error {
 	storeID, err := txn.ReadProperty(ctx, in.db, schema.PropertyByName, schema.IDProperty)
 	if err != nil {
@@ -95,7 +93,7 @@ func (in *inspector) ScanSent(ctx context.Context, visit func(inspect.SentMessag
 	})
 }
 
-// ScanReceived implements [inspect.TenantReader].
+// ScanReceived implements [inspect.Reader].
 func (in *inspector) ScanReceived(ctx context.Context, isWanted func(id string) bool) ([]countersign.Subject, error) {
 	s := &nameScan{db: in.db, isFound: map[countersign.Subject]bool{}}
 	s.messages(ctx, isWanted)
@@ -103,7 +101,7 @@ func (in *inspector) ScanReceived(ctx context.Context, isWanted func(id string) 
 	return s.found, s.err
 }
 
-// ListEventStoresWith implements [inspect.TenantReader].
+// ListEventStoresWith implements [inspect.Reader].
 func (in *inspector) ListEventStoresWith(ctx context.Context, namespace string) (stores []string, err error) {
 	if _, err := in.keysOf(ctx, nil); err != nil {
 		return nil, err
@@ -122,7 +120,7 @@ func (in *inspector) ListEventStoresWith(ctx context.Context, namespace string) 
 	return stores, err
 }
 
-// HasRecords implements [inspect.TenantReader].
+// HasRecords implements [inspect.Reader].
 func (in *inspector) HasRecords(ctx context.Context, ns countersign.Namespace) (bool, error) {
 	queues, err := in.keysOf(ctx, []countersign.Scope{ns.Scope()})
 	if err != nil {
@@ -142,7 +140,7 @@ func (in *inspector) HasRecords(ctx context.Context, ns countersign.Namespace) (
 	return sequences.Found.Len()+jobs.Found.Len()+schedules.Found.Len() > 0, err
 }
 
-// ListUnpaused implements [inspect.TenantReader].
+// ListUnpaused implements [inspect.Reader].
 func (in *inspector) ListUnpaused(ctx context.Context, scope countersign.Scope) (triggers []string, err error) {
 	queues, err := in.keysOf(ctx, []countersign.Scope{scope})
 	if err != nil || len(queues) == 0 {

@@ -13,9 +13,7 @@ import (
 var lastIDsInPhase = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number",
 	table.Reversed, table.Show("queue_key number trigger_id phase at idempotency_id"))
 
-var _ inspect.TickReader = (*inspector)(nil)
-
-// RecentTicks implements [inspect.TickReader].
+// RecentTicks implements [inspect.Reader].
 func (in *inspector) RecentTicks(ctx context.Context, schedules []inspect.ScheduleName, limit int) (map[inspect.ScheduleName][]time.Time, error) {
 	if _, err := in.keysOf(ctx, nil); err != nil {
 		return nil, err

@@ -62,7 +62,7 @@ func findInRows[R any](ctx context.Context, db driver.Reader, searches []rowSear
 	return nil, nil
 }
 
-// FindDeliveryByToken implements [inspect.TokenFinder]. The latest finished records are those that expire last.
+// FindDeliveryByToken implements [inspect.Reader]. The latest finished records are those that expire last.
 func (in *inspector) FindDeliveryByToken(ctx context.Context, req inspect.FindToken) ([]countersign.Subject, error) {
 	long := time.UnixMicro(1) // ago; the zero time would be no value
 	searches := []rowSearch[schema.EvidenceRow]{
@@ -90,7 +90,7 @@ func deliveriesWithToken(rows []schema.EvidenceRow, token string) (found []count
 	return found
 }
 
-// FindEffectByToken implements [inspect.TokenFinder]. Published effects have no index by time, so the latest ones are those of the
+// FindEffectByToken implements [inspect.Reader]. Published effects have no index by time, so the latest ones are those of the
 // newest owners.
 func (in *inspector) FindEffectByToken(ctx context.Context, req inspect.FindToken) ([]countersign.Subject, error) {
 	storeID, err := in.storeID(ctx)

@@ -12,8 +12,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var _ inspect.UsageReader = (*inspector)(nil)
-
 var (
 	anyQueue    = fromFirstKey(schema.QueueTable, "queue_key")
 	anySchedule = fromFirstKey(schema.ScheduleTable, "queue_key")
@@ -31,7 +29,7 @@ func fromFirstKey[R any](t *table.Table[R], column string) *table.Query[R] {
 	return table.NewQuery(t, "", column, table.Show(column))
 }
 
-// ReadUsage implements [inspect.UsageReader].
+// ReadUsage implements [inspect.Reader].
 func (in *inspector) ReadUsage(ctx context.Context, known inspect.Usage) (inspect.Usage, error) {
 	usage := known
 	firstOwner := table.Find(anyOwner, schema.OwnerRow{})

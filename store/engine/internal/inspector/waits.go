@@ -16,13 +16,13 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// needsWait reports whether [inspect.WaitReader] has an entry for a job.
+// needsWait reports whether [inspect.Reader.ReadWaits] has an entry for a job.
 func needsWait(o occurrence.Occurrence) bool {
 	hasHadFailure := o.LastError != "" || !o.FailingSince.IsZero()
 	return o.State == occurrence.Waiting || (o.State == occurrence.InProgress && hasHadFailure)
 }
 
-// ReadWaits implements [inspect.WaitReader].
+// ReadWaits implements [inspect.Reader].
 func (in *inspector) ReadWaits(ctx context.Context, jobs []occurrence.Occurrence) (map[string]inspect.JobWait, error) {
 	var scopes []countersign.Scope
 	for _, o := range jobs {

@@ -21,7 +21,7 @@ const (
 	lastSearchedForLatest  = 2_000
 )
 
-// ListLatestFailures implements [inspect.LatestFailureReader].
+// ListLatestFailures implements [inspect.Reader].
 func (in *inspector) ListLatestFailures(ctx context.Context, req inspect.ListJobs) (jobs []occurrence.Occurrence, hasMore bool, err error) {
 	now, err := in.Now(ctx)
 	if err != nil {

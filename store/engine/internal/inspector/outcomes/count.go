@@ -66,7 +66,7 @@ func (m *meteredReader) Read(ctx context.Context, reads ...*driver.Read) error {
 	return err
 }
 
-// Count implements [inspect.OutcomeReader.CountOutcomes]. queues has the keys of all queues.
+// Count implements [inspect.Reader.CountOutcomes]. queues has the keys of all queues.
 func Count(ctx context.Context, db driver.Reader, queues map[countersign.Scope]int64, req inspect.CountOutcomes) (inspect.OutcomeReport, error) {
 	c := &counter{
 		db:     &meteredReader{Reader: db},

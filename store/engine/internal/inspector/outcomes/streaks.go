@@ -21,7 +21,7 @@ var latestFlows = table.With(jobqueue.PlacesAfter, table.Reversed, table.Show("q
 // phasesOfStreaks has the pruned flows too. They have no error, so they end a streak: they may have completed.
 var phasesOfStreaks = []schema.Phase{schema.Completed, schema.Completed + schema.Pruned}
 
-// FindStreaks implements [inspect.OutcomeReader.FindFailureStreaks] for triggers of flows. scopes has their queues.
+// FindStreaks implements [inspect.Reader.FindFailureStreaks] for triggers of flows. scopes has their queues.
 func FindStreaks(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerRow, length int) ([]inspect.FailureStreak, error) {
 	var ranges []dueRange
 	for _, t := range triggers {
