@@ -3,7 +3,7 @@ package ack
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/broker/receiving"
 )
 
 // A BufferedSource is a [Source] that fetches messages before Receive asks for them, or that sends answers late. A [Gate] and
@@ -29,7 +29,7 @@ func Capacity(ctx context.Context) int {
 	if ctx == nil {
 		return 1
 	}
-	if capacity := port.MarksOf(ctx).Capacity; capacity != nil {
+	if capacity := receiving.ConsumerOf(ctx).Capacity; capacity != nil {
 		return capacity()
 	}
 	return 1

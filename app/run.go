@@ -48,7 +48,8 @@ func (s *Service) Run(ctx context.Context) error {
 	}
 	defer s.refuseLateHandlers()()
 	defer runner.Report(ctx, s.db, port.Duty{}, "")() // Alerts learns of failing writes also without a worker, as in the role Web
-	intake := newStage(s.markForConsumers(ctx), &s.failure)
+	settings := runner.Service{StopTimeout: s.options.StopTimeout, Logger: s.options.Logger}
+	intake := newStage(runner.WithService(ctx, settings), &s.failure)
 	handlers := newStage(ctx, &s.failure)
 	outbox := newStage(ctx, &s.failure)
 	admin := newStage(ctx, &s.failure)
@@ -139,12 +140,6 @@ func (s *Service) refuseLateHandlers() (allow func()) {
 		s.failure.set(&countersign.MalformedError{Field: fmt.Sprintf("Handle of %.80q", kind), Reason: "was called after Run: call it before"})
 	})
 	return func() { setHook(nil) }
-}
-
-// markForConsumers returns a context with the settings that a consumer takes from its service.
-func (s *Service) markForConsumers(ctx context.Context) context.Context {
-	settings := port.Service{StopTimeout: s.options.StopTimeout, Logger: s.options.Logger}
-	return port.Mark(ctx, func(m *port.Marks) { m.Service = settings })
 }
 
 // startWork starts the parts that the role Web leaves out.

@@ -3,6 +3,7 @@ package durable
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 
 	"github.com/countersign/countersign"
 )
@@ -115,6 +116,10 @@ func (r CreateOwner) Check() error {
 type LoadOwner struct {
 	Owner string
 	Parts *Parts
+
+	// Unconfirmed, unless it is nil, lets the store return rows that its synchronous standby has not confirmed, and is
+	// set if it does. A [Host] passes it before a commit, which confirms all earlier ones. An adapter may ignore it.
+	Unconfirmed *atomic.Bool `json:"-"`
 }
 
 // Parts selects the parts of an image, so that you don't have to load a large owner

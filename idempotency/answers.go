@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/handlertx"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/once"
@@ -45,16 +44,16 @@ func (a *answers[T]) InTx(ctx context.Context, body func(context.Context, answer
 	if err := a.loadFirstNames(ctx); err != nil {
 		return err
 	}
-	ctx = port.Mark(ctx, func(m *port.Marks) {
-		m.Endings = &a.endings
-		m.IsLastRun = a.isLastRun
+	ctx = handlertx.WithCaller(ctx, func(c *handlertx.Caller) {
+		c.Endings = &a.endings
+		c.IsLastRun = a.isLastRun
 	})
 	return a.db.InTx(ctx, func(ctx context.Context, tx T) error {
 		a.refusal = nil
 		a.endings.Forget()
-		ctx = port.Mark(ctx, func(m *port.Marks) { // other transactions of the handler are its own business
-			m.Endings = nil
-			m.IsLastRun = nil
+		ctx = handlertx.WithCaller(ctx, func(c *handlertx.Caller) { // other transactions of the handler are its own business
+			c.Endings = nil
+			c.IsLastRun = nil
 		})
 		return body(ctx, answerTx[T]{answers: a, tx: tx})
 	})

@@ -18,7 +18,7 @@ const databasePause = time.Second
 // settle records what has become of the effects, and ends the lease. It tries at least once, and then until the
 // lease has ended.
 func (t *task) settle(results []Result, failed Publication, failure error) {
-	req := SettleEffects{Lease: t.Lease, Results: results}
+	req := SettleEffects{Lease: t.Lease, Results: results, Logger: t.o.Logger}
 	_, busy := errors.AsType[*databaseError](failure)
 	hasLimit := t.o.AttemptLimit > 0 && !reserved.IsOwner(t.Owner)
 	switch {
@@ -43,11 +43,10 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 	case <-t.stopping:
 	}
 	retry := runner.Retry{AttemptTimeout: max(t.o.Lease/4, time.Second), FinishPause: true}
-	ctx := t.ctx
 	if req.Park {
-		ctx = withParkedLog(ctx, t.logContext.Bind(t.o.Logger))
+		req.Logger = t.logContext.Bind(t.o.Logger)
 	}
-	err := retry.Do(ctx, func(ctx context.Context) error {
+	err := retry.Do(t.ctx, func(ctx context.Context) error {
 		_, err := t.store.SettleEffects(ctx, req)
 		return err
 	})

@@ -3,6 +3,7 @@ package relay
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -116,6 +117,9 @@ type ClaimEffects struct {
 
 	// Wait is how long to wait if there is nothing to publish. 0 does not wait.
 	Wait time.Duration
+
+	// Logger learns of the effects that this request parks. It can be nil, and an adapter may ignore it.
+	Logger *slog.Logger `json:"-"`
 }
 
 // Check returns the first error in the request: a [*countersign.MalformedError] or a
@@ -237,6 +241,9 @@ type SettleEffects struct {
 
 	// Renew keeps the lease for this time from now on. 0 ends the lease. With Renew, Failed and Interrupted must be empty.
 	Renew time.Duration
+
+	// Logger learns of the effects that this request parks. It can be nil, and an adapter may ignore it.
+	Logger *slog.Logger `json:"-"`
 }
 
 // Check returns the first error in the request: a [*countersign.MalformedError] or a

@@ -70,7 +70,7 @@ func (t *task) renew(ctx context.Context) error {
 	t.mu.Lock()
 	results := t.results
 	t.mu.Unlock()
-	_, err := t.store.SettleEffects(ctx, SettleEffects{Lease: t.Lease, Results: results, Renew: t.o.Lease})
+	_, err := t.store.SettleEffects(ctx, SettleEffects{Lease: t.Lease, Results: results, Renew: t.o.Lease, Logger: t.o.Logger})
 	if err == nil {
 		t.mu.Lock()
 		t.results = t.results[len(results):]

@@ -79,7 +79,7 @@ func (e *databaseError) Error() string { return e.err.Error() }
 // out which one is to blame.
 func (t *task) publishTogether(together func(ctx context.Context, t *task, some []Publication, settle SettleEffects) error) {
 	publish := func(some []Publication, renew time.Duration) (Result, error) {
-		req := SettleEffects{Lease: t.Lease, Renew: renew}
+		req := SettleEffects{Lease: t.Lease, Renew: renew, Logger: t.o.Logger}
 		for _, p := range some {
 			req.Results = append(req.Results, Result{EffectID: p.Effect.ID, Outcome: durable.Applied})
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/rabbitmq"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/broker/receiving"
 	"github.com/countersign/countersign/internal/testing/pulltest"
 	"github.com/countersign/countersign/store/memory"
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -77,7 +77,7 @@ func TestCrashesDropNoMessage(t *testing.T) {
 	}
 	keyOf := func(id string) string { return "amq.direct" + q.name + ".eventguest" + id }
 	// Each crash during a move doubles a message. The queue gets empty only if the source can fetch all copies.
-	roomy := port.Mark(t.Context(), func(m *port.Marks) { m.Capacity = func() int { return 1024 } })
+	roomy := receiving.WithConsumer(t.Context(), func(caller *receiving.Consumer) { caller.Capacity = func() int { return 1024 } })
 	var s ack.Source
 	for range beyondLimit { // the second message is fetched, and never received
 		s = rabbitmq.Source(q.network.dial, q.name, options)

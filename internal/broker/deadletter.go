@@ -9,12 +9,12 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/broker/receiving"
 )
 
 // HasStore reports whether a source is called by [ack.Once] or a gate. They keep the body of a rejected message in their store if the
 // source has no place for it.
-func HasStore(ctx context.Context) bool { return port.MarksOf(ctx).KeepsLetters }
+func HasStore(ctx context.Context) bool { return receiving.ConsumerOf(ctx).KeepsLetters }
 
 // Keeper returns who keeps the rejected messages of a source. hasPolicy says that its queue has a dead-letter policy.
 func Keeper(hasPolicy, dropRejected bool) ack.Keeper {
@@ -32,7 +32,7 @@ func Keeper(hasPolicy, dropRejected bool) ack.Keeper {
 // CheckKept returns an error if a Reject would lose its message, which the source must then leave at its broker. Only
 // [ack.Once] and gates store a message before they reject it. ctx must come from Reject.
 func CheckKept(ctx context.Context, keeper ack.Keeper) error {
-	if keeper != ack.KeptByStore || port.MarksOf(ctx).KeepLetter != nil {
+	if keeper != ack.KeptByStore || receiving.ConsumerOf(ctx).KeepLetter != nil {
 		return nil
 	}
 	return &countersign.MalformedError{
@@ -49,7 +49,7 @@ func CheckKept(ctx context.Context, keeper ack.Keeper) error {
 // Don't call it for a destination that is missing, away or forbidden. That concerns all messages, and an operator can
 // repair it.
 func KeepInStore(ctx context.Context, refusal error) error {
-	keep := port.MarksOf(ctx).KeepLetter
+	keep := receiving.ConsumerOf(ctx).KeepLetter
 	if keep == nil {
 		return refusal
 	}

@@ -3,26 +3,26 @@ package runner
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/handlertx"
 )
 
-// ForHandler sets the mark [port.Marks].ForHandler.
+// ForHandler sets [handlertx.Caller].IsHandler.
 func ForHandler(ctx context.Context) context.Context {
-	return port.Mark(ctx, func(m *port.Marks) { m.ForHandler = true })
+	return handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.IsHandler = true })
 }
 
-// IsForHandler reports whether the context has the mark of [ForHandler].
-func IsForHandler(ctx context.Context) bool { return port.MarksOf(ctx).ForHandler }
+// IsForHandler reports whether the context comes from [ForHandler].
+func IsForHandler(ctx context.Context) bool { return handlertx.CallerOf(ctx).IsHandler }
 
-// InLeasedTx runs a transaction of a runner that holds a lease, with the mark [port.Marks].IsLeased. The context of
-// body lacks the mark: no lease protects a transaction that a handler begins on another store.
+// InLeasedTx runs a transaction of a runner that holds a lease, with [handlertx.Caller].IsLeased. The context of
+// body lacks that: no lease protects a transaction that a handler begins on another store.
 func InLeasedTx[T any](
 	ctx context.Context,
 	inTx func(ctx context.Context, body func(ctx context.Context, tx T) error) error,
 	body func(ctx context.Context, tx T) error,
 ) error {
-	leased := port.Mark(ctx, func(m *port.Marks) { m.IsLeased = true })
+	leased := handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.IsLeased = true })
 	return inTx(leased, func(ctx context.Context, tx T) error {
-		return body(port.Mark(ctx, func(m *port.Marks) { m.IsLeased = false }), tx)
+		return body(handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.IsLeased = false }), tx)
 	})
 }

@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/timer"
 )
 
@@ -165,10 +164,7 @@ func (l *Lease) keep() {
 // renew returns false if the store did not answer.
 func (l *Lease) renew(ctx context.Context) bool {
 	l.joined.Store(false)
-	ctx = port.Mark(ctx, func(m *port.Marks) {
-		m.Urgent = true
-		m.Renewal = l
-	})
+	ctx = context.WithValue(ctx, urgencyKey{}, urgency{isUrgent: true, renewal: l})
 	attempt, cancel := context.WithTimeout(ctx, l.terms.Length/4)
 	defer cancel()
 	asked := time.Now()

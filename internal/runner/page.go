@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/handlertx"
 )
 
 // Limits of a page, which is the events or the owners that a read model handles in one transaction.
@@ -90,8 +91,8 @@ func (s *PageSizer) Limit() int {
 // WatchContention runs the transaction of a page. If another write of this process has to wait for it, the next pages
 // are so small that they hold the database's only writer little longer than a single item would.
 func (s *PageSizer) WatchContention(ctx context.Context, transact func(ctx context.Context) error) error {
-	var waits port.Waits
-	err := transact(port.Mark(ctx, func(m *port.Marks) { m.Waits = &waits }))
+	var waits handlertx.Waits
+	err := transact(handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.Waits = &waits }))
 	if waits.ByOthers.Load() {
 		s.mu.Lock()
 		defer s.mu.Unlock()

@@ -24,14 +24,11 @@ type Schedules interface {
 
 // TickSchedules looks after the schedules of a scope, until ctx ends or the store is closed.
 func TickSchedules(ctx context.Context, schedules Schedules, scope countersign.Scope, log *slog.Logger) {
-	t := &ticker{log: log, warned: map[string]string{}}
+	t := &ticker{schedules: schedules, scope: scope, log: log, warned: map[string]string{}}
 	defer t.stopListening()
-	ctx = port.Mark(ctx, func(m *port.Marks) {
-		m.ScheduleWatcher = t
-		m.Logger = log
-	})
 	for ctx.Err() == nil {
-		next, err := schedules.TickSchedules(ctx, scope)
+		t.listen()
+		next, err := t.tick(ctx)
 		if errors.Is(err, countersign.ErrClosed) {
 			return
 		}
@@ -45,19 +42,48 @@ func TickSchedules(ctx context.Context, schedules Schedules, scope countersign.S
 	}
 }
 
-// A ticker is the [jobhost.ScheduleWatcher] of [TickSchedules].
-type ticker struct {
-	log     *slog.Logger
-	warned  map[string]string // what was logged last, by schedule
-	changed <-chan struct{}   // nil if the store tells of no changes
-	leave   func()
+// TickSchedulesOnce records the ticks that are due. Of the schedules' problems it logs only twins, because it would
+// repeat the others in each call.
+func TickSchedulesOnce(ctx context.Context, schedules Schedules, scope countersign.Scope, log *slog.Logger) error {
+	t := &ticker{schedules: schedules, scope: scope, log: log}
+	_, err := t.tick(ctx)
+	return err
 }
 
-// Listen implements [jobhost.ScheduleWatcher].
-func (t *ticker) Listen(changed <-chan struct{}, leave func()) {
-	t.stopListening()
-	t.changed = changed
-	t.leave = leave
+// A ticker ticks the schedules of one scope.
+type ticker struct {
+	schedules Schedules
+	scope     countersign.Scope
+	log       *slog.Logger
+	warned    map[string]string // what was logged last, by schedule; nil if the ticker ticks only once
+	changed   <-chan struct{}   // nil if the store tells of no changes
+	leave     func()
+}
+
+// tick records the ticks that are due, and logs the problems that the store has found.
+func (t *ticker) tick(ctx context.Context) (next time.Duration, err error) {
+	next, err = t.schedules.TickSchedules(ctx, t.scope)
+	p := port.Of(t.schedules)
+	if p == nil {
+		return next, err
+	}
+	for _, problem := range p.Schedules().TakeScheduleProblems(t.scope) {
+		switch {
+		case problem.Twin != "":
+			t.log.WarnContext(ctx, "worker: two schedules record the same job at the same times: remove one with Unschedule",
+				"subject", problem.Schedule, "error", "the other one is "+problem.Twin)
+		case t.warned != nil:
+			t.warn(problem.Schedule, problem.LastError)
+		}
+	}
+	return next, err
+}
+
+// listen must come before the tick, so that no change is missed.
+func (t *ticker) listen() {
+	if p := port.Of(t.schedules); p != nil {
+		t.changed, t.leave = p.Schedules().ListenForSchedules(t.scope)
+	}
 }
 
 func (t *ticker) stopListening() {
@@ -68,8 +94,8 @@ func (t *ticker) stopListening() {
 	t.leave = nil
 }
 
-// Warn implements [jobhost.ScheduleWatcher].
-func (t *ticker) Warn(schedule, lastError string) {
+// warn logs why a schedule records no jobs, unless it has logged that last.
+func (t *ticker) warn(schedule, lastError string) {
 	if before, isKnown := t.warned[schedule]; isKnown && before == lastError {
 		return
 	}

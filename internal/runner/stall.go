@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/timer"
 )
 
@@ -30,8 +29,8 @@ type Stall struct {
 
 // Join is called for each request that wants the write lock. It ignores all but renewals.
 func (s *Stall) Join(ctx context.Context) {
-	l, ok := port.MarksOf(ctx).Renewal.(*Lease)
-	if !ok {
+	l := urgencyOf(ctx).renewal
+	if l == nil {
 		return
 	}
 	s.mu.Lock()

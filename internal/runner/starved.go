@@ -5,7 +5,7 @@ import (
 	"errors"
 	"sync/atomic"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/handlertx"
 )
 
 // ErrBusy is matched by store.BusyError, for the runners, which can't import package store.
@@ -13,11 +13,11 @@ var ErrBusy = errors.New("the store is busy")
 
 // Starvation finds out whether a handler has failed only because others were using the store.
 // The zero value is ready to use, for one call of a handler.
-type Starvation struct{ waits port.Waits }
+type Starvation struct{ waits handlertx.Waits }
 
 // Watch returns the context for the handler.
 func (s *Starvation) Watch(ctx context.Context) context.Context {
-	return port.Mark(ctx, func(m *port.Marks) { m.Waits = &s.waits })
+	return handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.Waits = &s.waits })
 }
 
 // Explains reports whether a wait for the store explains the handler's error.
@@ -25,7 +25,7 @@ func (s *Starvation) Explains(err error) bool {
 	return !s.IsOwnFault() && !IsNever(err) && isStarved(&s.waits, err)
 }
 
-func isStarved(waits *port.Waits, err error) bool {
+func isStarved(waits *handlertx.Waits, err error) bool {
 	return err != nil && (waits.InVain.Load() || errors.Is(err, ErrBusy))
 }
 
@@ -36,7 +36,7 @@ func (s *Starvation) IsOwnFault() bool { return s.waits.ForItself.Load() }
 // [Starvation]. The transactions that begin with it wait among those of jobs, so that a backlog can't fill the queue of
 // the requests.
 func InBackground(ctx context.Context) context.Context {
-	if port.MarksOf(ctx).Waits != nil {
+	if handlertx.CallerOf(ctx).Waits != nil {
 		return ctx
 	}
 	return new(Starvation).Watch(ctx)
@@ -45,14 +45,14 @@ func InBackground(ctx context.Context) context.Context {
 // NoteStarved says that a request has waited in vain for a connection or the write lock. Its error
 // alone does not tell: the handler's time limit can end the wait, and the handler can replace the error.
 func NoteStarved(ctx context.Context) {
-	if waits := port.MarksOf(ctx).Waits; waits != nil {
+	if waits := handlertx.CallerOf(ctx).Waits; waits != nil {
 		waits.InVain.Store(true)
 	}
 }
 
 // NoteBlocking says that another request is waiting for the write lock, which the context's handler holds.
 func NoteBlocking(ctx context.Context) {
-	if waits := port.MarksOf(ctx).Waits; waits != nil {
+	if waits := handlertx.CallerOf(ctx).Waits; waits != nil {
 		waits.ByOthers.Store(true)
 	}
 }
@@ -62,13 +62,13 @@ func NoteBlocking(ctx context.Context) {
 type Holder struct{ current atomic.Pointer[holding] }
 
 type holding struct {
-	handler  *port.Waits
+	handler  *handlertx.Waits
 	hasAsked atomic.Bool // for the lock that it holds
 }
 
 // Run calls the body of a transaction that holds the lock.
 func (h *Holder) Run(ctx context.Context, body func() error) error {
-	waits := port.MarksOf(ctx).Waits
+	waits := handlertx.CallerOf(ctx).Waits
 	if waits == nil {
 		return body()
 	}
@@ -85,7 +85,7 @@ func (h *Holder) Run(ctx context.Context, body func() error) error {
 // NoteAsking says that a request will need the lock.
 func (h *Holder) NoteAsking(ctx context.Context) {
 	held := h.current.Load()
-	if held != nil && port.MarksOf(ctx).Waits == held.handler {
+	if held != nil && handlertx.CallerOf(ctx).Waits == held.handler {
 		held.hasAsked.Store(true)
 	}
 }

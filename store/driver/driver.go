@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -226,6 +227,10 @@ type Read struct {
 	// keep from running. Unless the read is Brief, the transaction must get its turn among them, and
 	// holds the lock when Read returns. A driver whose waits for a lock are fair has nothing to do for it.
 	Eager bool
+
+	// Unconfirmed, unless it is nil, lets a Durable query return rows that are not durable yet. A driver that does so
+	// sets it. It is a hint, which a driver can ignore.
+	Unconfirmed *atomic.Bool
 }
 
 // Add appends a row to what was found, and returns it for the driver to fill in. A Read can be

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/port/messagelock"
 	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/occurrence"
@@ -131,6 +132,8 @@ func (o *operations) Flows() flowstore.Store { return jobs.Flows(o.queues) }
 func (o *operations) PauseLimit(ctx context.Context, req occurrence.ReleaseOccurrence) error {
 	return jobs.PauseLimit(ctx, o.queues, req)
 }
+
+func (o *operations) Schedules() jobhost.Schedules { return jobs.Schedules(o.queues) }
 
 func (o *operations) Letters() deadletter.Store { return ledger.Letters(o.ledger) }
 

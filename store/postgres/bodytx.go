@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/handlertx"
 	"github.com/countersign/countersign/store"
 	"github.com/jackc/pgx/v5"
@@ -32,7 +31,7 @@ var noTransactionOptions = pgx.TxOptions{BeginQuery: "SELECT 1", CommitQuery: "S
 // first time.
 func newBodyTx(ctx context.Context, conn *pgx.Conn, t *Tx) (*bodyTx, error) {
 	const key = "countersign"
-	endings := port.MarksOf(ctx).Endings
+	endings := handlertx.CallerOf(ctx).Endings
 	kept := conn.PgConn().CustomData()
 	if b, ok := kept[key].(*bodyTx); ok {
 		return &bodyTx{Tx: b.Tx, ended: b.ended, tx: t, endings: endings}, nil

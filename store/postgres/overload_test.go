@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/handlertx"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
@@ -64,7 +64,7 @@ func TestEveryKindOfTransactionWaitsInTheQueue(t *testing.T) {
 // checkOrderUnderOverload lets jobs hold all slots, while another job and three requests wait. The oldest request
 // gives up. One slot is then freed, and must go to the newest request.
 func checkOrderUnderOverload(t *testing.T, db transactor) {
-	ofJob := port.Mark(t.Context(), func(m *port.Marks) { m.IsLeased = true })
+	ofJob := handlertx.WithCaller(t.Context(), func(c *handlertx.Caller) { c.IsLeased = true })
 	var callers sync.WaitGroup
 	defer callers.Wait()
 	mayEnd := make(chan struct{})

@@ -144,7 +144,7 @@ func foundDurable(r *driver.Read) bool { return r.Durable && r.Found.Len() > 0 }
 
 // confirmReads waits until the standby has the rows that durable queries have found.
 func (s *Store) confirmReads(ctx context.Context, conn *pgx.Conn, state sessionState, reads []*driver.Read) error {
-	if !state.hasStandby || !slices.ContainsFunc(reads, foundDurable) || skipsStandby(ctx) {
+	if !state.hasStandby || !slices.ContainsFunc(reads, foundDurable) || skipsStandby(reads) {
 		return nil
 	}
 	sum := sumResults(state.server, reads)
@@ -205,11 +205,15 @@ func (c *confirmedResults) add(sum uint64) {
 	c.sums[sum] = true
 }
 
-// skipsStandby reports whether a read may return without the standby's confirmation, and tells the caller that it does.
-func skipsStandby(ctx context.Context) bool {
-	skipped := port.MarksOf(ctx).SkippedStandby
-	if skipped != nil {
-		skipped.Store(true)
+// skipsStandby reports whether reads may return without the standby's confirmation, and tells their callers that they do.
+func skipsStandby(reads []*driver.Read) bool {
+	if slices.ContainsFunc(reads, func(r *driver.Read) bool { return foundDurable(r) && r.Unconfirmed == nil }) {
+		return false
 	}
-	return skipped != nil
+	for _, r := range reads {
+		if foundDurable(r) {
+			r.Unconfirmed.Store(true)
+		}
+	}
+	return true
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack/internal/order"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/broker/receiving"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -29,9 +29,9 @@ type intake[M any, D Delivery[M]] struct {
 // handled, whose context ends some time after ctx.
 func Run[M any, D Delivery[M]](ctx context.Context, s Source[D], c Consumer[M, D], o Options) error {
 	warnOfLimit(ctx, o.Logger, deliveryLimit(s))
-	ctx = port.Mark(ctx, func(m *port.Marks) {
-		m.KeepsLetters = true
-		m.Logger = o.Logger
+	ctx = receiving.WithConsumer(ctx, func(caller *receiving.Consumer) {
+		caller.KeepsLetters = true
+		caller.Logger = o.Logger
 	})
 	handling, end := runner.WithGrace(ctx, o.StopTimeout)
 	defer end()
@@ -41,7 +41,7 @@ func Run[M any, D Delivery[M]](ctx context.Context, s Source[D], c Consumer[M, D
 	defer endStoring()
 	var side sync.WaitGroup
 	defer side.Wait()
-	receiving, stop := context.WithCancel(ctx)
+	taking, stop := context.WithCancel(ctx)
 	defer stop()
 
 	in := &intake[M, D]{source: s, consumer: c, tasks: newTaskPool(), handling: handling}
@@ -53,13 +53,13 @@ func Run[M any, D Delivery[M]](ctx context.Context, s Source[D], c Consumer[M, D
 		lines:         order.NewLines(),
 		copying:       make(chan struct{}, min(o.Concurrency, maxCopying)),
 		wanted:        ctx,
-		receiving:     receiving,
+		receiving:     taking,
 		draining:      draining,
 		storing:       storing,
 		fetchingEnded: make(chan struct{}),
 	}
 	if o.SideTask != nil {
-		side.Go(func() { o.SideTask(receiving, handling, in.try) })
+		side.Go(func() { o.SideTask(taking, handling, in.try) })
 	}
 	err := in.receiveAll(ctx)
 	stop()
@@ -144,8 +144,8 @@ func (in *intake[M, D]) receiveAll(ctx context.Context) error {
 	if in.buffer == nil { // a wrapper may hide the buffer, so nobody would empty it
 		capacity = func() int { return 1 }
 	}
-	marked := port.Mark(ctx, func(m *port.Marks) { m.Capacity = capacity })
-	return runner.Poll(marked, receiveOne, func(err error) {
+	offering := receiving.WithConsumer(ctx, func(caller *receiving.Consumer) { caller.Capacity = capacity })
+	return runner.Poll(offering, receiveOne, func(err error) {
 		in.options.Logger.WarnContext(ctx, "ack: receiving again", "error", err)
 	})
 }

@@ -5,7 +5,7 @@ import "sync/atomic"
 // Endings notes that a handler has called Commit or Rollback on a handle that ignores them, as tx.PGX does.
 // It is safe for concurrent use, and a nil *Endings notes nothing.
 //
-// It is a mark of InTx, because a user's wrapper of the transaction would hide a method.
+// It is part of the [Caller], because a user's wrapper of the transaction would hide a method.
 type Endings struct {
 	first          atomic.Int32
 	beforeRollback atomic.Pointer[func()]

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/handlertx"
 )
 
 // A Rerun tells whether a handler could run again. If it could not, its requests must not defer: a changed trigger or a repeated id
@@ -19,7 +19,7 @@ const defersUntil = 10
 
 // NewRerun returns that of a handler which begins now. ctx is the context of its transaction.
 func NewRerun(ctx context.Context) Rerun {
-	r := Rerun{isLastRun: port.MarksOf(ctx).IsLastRun}
+	r := Rerun{isLastRun: handlertx.CallerOf(ctx).IsLastRun}
 	if deadline, ok := ctx.Deadline(); ok {
 		r.latest = time.Now().Add(time.Until(deadline) / defersUntil)
 	}

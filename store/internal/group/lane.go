@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/handlertx"
 )
 
 // A Lane is a class of transactions that can count on a share of a [SlotQueue].
@@ -24,7 +24,7 @@ const (
 
 // LaneOf returns the lane of a transaction that runs a user's code.
 func LaneOf(ctx context.Context) Lane {
-	if marks := port.MarksOf(ctx); marks.IsLeased || marks.Waits != nil {
+	if caller := handlertx.CallerOf(ctx); caller.IsLeased || caller.Waits != nil {
 		return RunnerLane
 	}
 	return RequestLane

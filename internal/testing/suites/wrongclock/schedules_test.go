@@ -11,19 +11,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// warnings are what a worker would log.
-type warnings []string
-
-func (*warnings) Listen(_ <-chan struct{}, leave func()) { leave() }
-func (ws *warnings) Warn(_, lastError string)            { *ws = append(*ws, lastError) }
-
 // tickAfter returns the error of the only schedule, which the worker must have been told too.
 func (w *world) tickAfter(passed time.Duration) (lastError string) {
 	w.Helper()
 	w.Advance(passed)
-	var told warnings
-	ctx := port.Mark(w.Context(), func(m *port.Marks) { m.ScheduleWatcher = &told })
-	_, err := w.db.TickSchedules(ctx, countersign.DefaultScope())
+	_, err := w.db.TickSchedules(w.Context(), countersign.DefaultScope())
+	told := port.Of(w.db).Schedules().TakeScheduleProblems(countersign.DefaultScope())
 	require.NoError(w, err)
 	schedules, err := w.db.ListSchedules(w.Context(), countersign.DefaultScope())
 	require.NoError(w, err)
@@ -32,7 +25,8 @@ func (w *world) tickAfter(passed time.Duration) (lastError string) {
 	if lastError == "" {
 		assert.Empty(w, told)
 	} else {
-		assert.Equal(w, warnings{lastError}, told)
+		require.Len(w, told, 1)
+		assert.Equal(w, lastError, told[0].LastError)
 	}
 	return lastError
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -51,6 +52,9 @@ func (q *Queues) TickSchedules(ctx context.Context, scope countersign.Scope) (ti
 	}
 	return q.scheduler.Tick(ctx, scope)
 }
+
+// Schedules returns what the port tells workers about schedules.
+func Schedules(q *Queues) jobhost.Schedules { return &q.scheduler }
 
 // tickRecorder implements [schedules.Recorder]. As methods of [Queues], these would be public.
 type tickRecorder struct{ *Queues }

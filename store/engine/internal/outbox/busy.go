@@ -178,7 +178,7 @@ func (r *Relays) claimOffered(ctx context.Context, req relay.ClaimEffects) ([]re
 		}
 		return nil, err
 	}
-	reportParks(ctx, c.parks)
+	reportParks(ctx, req.Logger, c.parks)
 	for i := range c.claimed {
 		c.claimed[i].AskedAt = c.began
 	}

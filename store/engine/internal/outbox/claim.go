@@ -67,7 +67,7 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		if err != nil {
 			c.withdraw()
 		} else {
-			reportParks(ctx, c.parks)
+			reportParks(ctx, req.Logger, c.parks)
 			noteSkipped(r, c, found)
 			r.contention.note(due.hasMore && c.hasCollided(found))
 		}

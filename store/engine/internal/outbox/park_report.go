@@ -2,8 +2,9 @@ package outbox
 
 import (
 	"context"
+	"log/slog"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign"
 )
 
 // A parkReport tells a relay of an effect that its request has parked. The relay can't know that by itself: a claim parks an effect
@@ -11,15 +12,14 @@ import (
 type parkReport struct{ owner, effect, reason string }
 
 // reportParks is called after the request has succeeded, so a transaction that is repeated reports nothing twice.
-func reportParks(ctx context.Context, parks []parkReport) {
-	if len(parks) == 0 {
-		return
-	}
-	report := port.MarksOf(ctx).Parked
-	if report == nil {
+func reportParks(ctx context.Context, log *slog.Logger, parks []parkReport) {
+	const line = "relay: an outbox message is parked, and is not published until you act: " +
+		"fix the cause and run countersign retry, or countersign skip to drop it"
+	if log == nil {
 		return
 	}
 	for _, p := range parks {
-		report(p.owner, p.effect, p.reason)
+		subject := countersign.NewSubject(countersign.EffectSubject, p.owner, p.effect)
+		log.ErrorContext(ctx, line, "subject", subject, "owner", p.owner, "error", p.reason)
 	}
 }

@@ -46,7 +46,7 @@ func (r *Relays) execute(ctx context.Context, req *relayRequest) (relay.Settled,
 	if err := r.batcher.Execute(ctx, req); err != nil {
 		return relay.Settled{}, err
 	}
-	reportParks(ctx, req.parks)
+	reportParks(ctx, req.settle.Logger, req.parks)
 	if req.more {
 		r.changed(ownerrows.EffectsNotice)
 	}

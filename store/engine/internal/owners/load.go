@@ -68,7 +68,11 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 				receipts.Add(schema.ReceiptRow{Owner: key, Receipt: durable.Receipt{ID: id}})
 			}
 		}
-		return []*driver.Read{&history.Read, &snapshot.Read, &inbox.Read, &outbox.Read, &receipts.Read, &pending.Read}
+		reads := []*driver.Read{&history.Read, &snapshot.Read, &inbox.Read, &outbox.Read, &receipts.Read, &pending.Read}
+		for _, read := range reads {
+			read.Unconfirmed = req.Unconfirmed
+		}
+		return reads
 	})
 	if err != nil {
 		return durable.Image{}, err

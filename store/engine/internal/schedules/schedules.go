@@ -25,12 +25,16 @@ type Scheduler struct {
 	recorder Recorder
 	own      *ownSchedules // of the store handle, also in its transactions
 
-	loggedTwins *sync.Map // has the keys of the schedules whose twins this handle has logged
+	problems   *problems
+	knownTwins *sync.Map // has the keys of the schedules whose twins this handle has reported
 }
 
 // New returns the scheduler of a handle.
 func New(h *txn.Handle, cache *Cache, views *jobqueue.Views, recorder Recorder) Scheduler {
-	return Scheduler{handle: h, cache: cache, views: views, recorder: recorder, own: &ownSchedules{}, loggedTwins: &sync.Map{}}
+	return Scheduler{
+		handle: h, cache: cache, views: views, recorder: recorder,
+		own: &ownSchedules{}, problems: &problems{}, knownTwins: &sync.Map{},
+	}
 }
 
 // Join makes the scheduler of a transaction share with that of its store which schedules the program has set.

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -50,9 +49,6 @@ func (sc *Scheduler) stateOf(scope countersign.Scope) *scopeState {
 
 // Tick is [occurrence.Schedules.TickSchedules] for a checked request.
 func (sc *Scheduler) Tick(ctx context.Context, scope countersign.Scope) (time.Duration, error) {
-	if watcher := port.MarksOf(ctx).ScheduleWatcher; watcher != nil {
-		watcher.Listen(sc.handle.Shared.Signals.Listen(scheduleNotice(scope.EventStore)))
-	}
 	state := sc.stateOf(scope)
 	var schedules *table.Read[schema.ScheduleRow]
 	view, err := state.view.ReadSmall(ctx, sc.handle.DB, func(known jobqueue.View) []*driver.Read {

@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/jsonschema"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
@@ -111,7 +111,7 @@ func (sc *Scheduler) tick(ctx context.Context, scopes map[int64]countersign.Scop
 		if plan.changesRow() {
 			plans = append(plans, plan)
 		} else {
-			plan.warn(ctx, scopes[plan.before.Queue])
+			sc.noteProblem(plan, scopes[plan.before.Queue])
 		}
 	}
 	if len(plans) == 0 {
@@ -121,7 +121,7 @@ func (sc *Scheduler) tick(ctx context.Context, scopes map[int64]countersign.Scop
 	slices.SortFunc(plans, func(a, b *tickPlan) int {
 		return cmp.Or(cmp.Compare(a.before.Queue, b.before.Queue), cmp.Compare(a.before.ID, b.before.ID))
 	})
-	sc.warnOfTwins(ctx, scopes, plans)
+	sc.noteTwins(scopes, plans)
 	if err := sc.skipUnfinished(ctx, plans); err != nil {
 		return 0, err
 	}
@@ -129,18 +129,17 @@ func (sc *Scheduler) tick(ctx context.Context, scopes map[int64]countersign.Scop
 		return 0, err
 	}
 	for _, plan := range plans {
-		plan.warn(ctx, scopes[plan.before.Queue])
+		sc.noteProblem(plan, scopes[plan.before.Queue])
 	}
 	return next, sc.moveSchedules(ctx, plans)
 }
 
-// warn tells the worker if the schedule records no jobs.
-func (p *tickPlan) warn(ctx context.Context, scope countersign.Scope) {
-	watcher := port.MarksOf(ctx).ScheduleWatcher
+// noteProblem notes a schedule that records no jobs.
+func (sc *Scheduler) noteProblem(p *tickPlan, scope countersign.Scope) {
 	lastError := p.after.LastError
 	neverTicks := !p.isUnreadable && p.after.Wake == schema.Wake{}
-	if watcher != nil && (lastError != "" || neverTicks) {
-		watcher.Warn(scheduleSubject(scope, p.after.ID), lastError)
+	if lastError != "" || neverTicks {
+		sc.problems.note(scope, jobhost.ScheduleProblem{Schedule: scheduleSubject(scope, p.after.ID), LastError: lastError})
 	}
 }
 

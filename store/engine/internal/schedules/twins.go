@@ -1,17 +1,14 @@
 package schedules
 
 import (
-	"cmp"
-	"context"
-	"log/slog"
-
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/port/jobhost"
 )
 
-// warnOfTwins logs once each schedule that records the same job as another one of its queue. Twins are due together, so it needs no read.
-func (sc *Scheduler) warnOfTwins(ctx context.Context, scopes map[int64]countersign.Scope, plans []*tickPlan) {
+// noteTwins notes once each schedule that records the same job as another one of its queue. Twins are due together, so
+// it needs no read.
+func (sc *Scheduler) noteTwins(scopes map[int64]countersign.Scope, plans []*tickPlan) {
 	type twinKey struct {
 		queue    int64
 		schedule inspect.ScheduleKey
@@ -25,12 +22,11 @@ func (sc *Scheduler) warnOfTwins(ctx context.Context, scopes map[int64]countersi
 			firstIDs[key] = row.ID
 			continue
 		}
-		if _, isLogged := sc.loggedTwins.LoadOrStore(keyOfSchedule(row), true); isLogged {
+		if _, isKnown := sc.knownTwins.LoadOrStore(keyOfSchedule(row), true); isKnown {
 			continue
 		}
 		scope := scopes[row.Queue]
-		log := cmp.Or(port.MarksOf(ctx).Logger, slog.Default())
-		log.WarnContext(ctx, "worker: two schedules record the same job at the same times: remove one with Unschedule",
-			"subject", scheduleSubject(scope, row.ID), "error", "the other one is "+scheduleSubject(scope, twin))
+		problem := jobhost.ScheduleProblem{Schedule: scheduleSubject(scope, row.ID), Twin: scheduleSubject(scope, twin)}
+		sc.problems.note(scope, problem)
 	}
 }
