@@ -358,3 +358,93 @@ func TestCancellationFreesAFlowThatIsHeldForAStepInsideACall(t *testing.T) {
 	w.work(worker)
 	w.requireFailure(flow.ErrCancelled)
 }
+
+func (w *world) callRecord(step string) ack.Record {
+	w.t.Helper()
+	record, err := w.db.GetEvidence(w.t.Context(), jobstep.CallKey(w.job().ID, step))
+	require.NoError(w.t, err)
+	return record
+}
+
+func TestLedgerHasTheKeyOfACallAndNeitherItsErrorNorItsResult(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		return flow.Call(f, "card", w.bookAndLose("ch_1"), w.find)
+	}))
+	record := w.callRecord("card")
+	assert.Equal(t, ack.Acknowledged, record.State)
+	assert.Contains(t, w.byKey, record.ProviderKey)
+	assert.NotRegexp(t, "connection reset|ch_1", fmt.Sprint(record))
+}
+
+func TestReasonOfACallSaysWhyItHasNoText(t *testing.T) {
+	for want, answer := range map[string]error{
+		"*errors.errorString (its text is stored only with ack.Safe)": errLost,
+		"connection reset": ack.Safe(errLost),
+	} {
+		w := newWorld(t)
+		w.start()
+		w.work(w.deploy(func(f *flow.Run, _ string) (string, error) { return flow.Call(f, "card", failWith(answer), nil) }))
+		assert.Equal(t, want, w.callRecord("card").Reason)
+	}
+}
+
+func TestCallIsLookedUpAfterACrash(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.start()
+		isDown := true
+		h := func(f *flow.Run, _ string) (string, error) {
+			return flow.Call(f, "card", func(ctx context.Context, key string) (string, error) {
+				w.Kill()
+				return w.book("card")(ctx, key)
+			}, func(ctx context.Context, key string) (string, bool, error) {
+				if isDown {
+					return "", false, errLost
+				}
+				return w.find(ctx, key)
+			})
+		}
+		_, _ = w.deploy(h).RunDue(t.Context())
+		w.db = w.Open()
+		w.work(w.deploy(h), times(20, time.Hour)...)
+		require.Equal(t, "a call that is in doubt", w.job().WaitsFor)
+
+		isDown = false
+		w.work(w.deploy(h), time.Hour)
+		w.requireResult("card")
+		w.requireBooked("card")
+	})
+}
+
+func TestAbsentCountsOnlyWhenNoRequestCanBeUnderWay(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	var keys []string
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		return flow.Call(f, "card", func(_ context.Context, key string) (string, error) {
+			keys = append(keys, key)
+			return "", errLost
+		}, w.find, flow.Attempts(2))
+	})
+	w.work(worker, times(59, time.Second)...)
+	require.Len(t, keys, 1)
+	w.work(worker, times(5, time.Second)...)
+	require.Equal(t, []string{keys[0], keys[0]}, keys)
+	w.work(worker, times(5, time.Hour)...)
+	w.requireHeld("had no effect")
+	require.Len(t, keys, 2)
+}
+
+func TestCallThatWasNotDoneIsMadeAgain(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	do := failWith(ack.NotDone(errLost))
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) { return flow.Call(f, "card", do, nil) })
+	w.work(worker)
+	require.Contains(t, w.job().LastError, errLost.Error())
+	do = w.book("card")
+	w.work(worker, time.Minute)
+	w.requireResult("card")
+}

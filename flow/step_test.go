@@ -14,10 +14,12 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -332,4 +334,41 @@ func TestStopDoesNotFailAFlow(t *testing.T) {
 	ship = w.book("parcel")
 	w.work(worker)
 	w.requireResult("parcel")
+}
+
+func TestKeyOfAStepBelongsToItsDatabase(t *testing.T) {
+	keyOf := func(w *world) string {
+		w.start()
+		w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+			return flow.Step(f, "mail", func(_ context.Context, key string) (string, error) { return key, nil })
+		}))
+		key, err := w.result()
+		require.NoError(t, err)
+		return key
+	}
+	key := keyOf(newWorld(t))
+	assert.Regexp(t, "^[0-9a-f]{32}$", key)
+	assert.NotEqual(t, key, keyOf(newWorld(t)))
+	assert.Equal(t, "9bf96d6e7d2989e53aedcc98a6bdb41f", jobstep.ProviderKey("job", "name"), "other systems store keys")
+}
+
+func TestFirstRunGetsTheDecodedResult(t *testing.T) {
+	type result struct {
+		Number any
+		hidden int
+	}
+	w := newWorld(t)
+	w.start()
+	var seen []result
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		got, _ := flow.Step(f, "a", func(context.Context, string) (result, error) { return result{1, 1}, nil })
+		seen = append(seen, got)
+		return "", flow.Sleep(f, "pause", time.Hour)
+	}), time.Hour)
+	assert.Equal(t, []result{{Number: 1.0}, {Number: 1.0}}, seen)
+}
+
+func TestStepsOfTheApplicationCannotBeDropped(t *testing.T) {
+	_, err := newWorld(t).db.DropNamespace(t.Context(), jobstep.Namespace(countersign.Application("shop")))
+	assert.ErrorIs(t, err, countersign.ErrMalformed)
 }

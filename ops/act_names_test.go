@@ -36,7 +36,7 @@ func TestActsHaveTheUsersOwnIDsUntilTheErasure(t *testing.T) {
 	annDoes(t, shop.DB, ops.Found, call)
 	annDoes(t, shop.DB, ops.Skip, firstOf(t, shop.DB, countersign.EffectSubject))
 	require.NoError(t, shop.DB.RecordAct(t.Context(), audit.Act{Operator: "ann", Action: "look", Subject: "job/no-id"}))
-	assert.ElementsMatch(t, []string{"send-invoice order-1", "call charge of checkout order-4", "outbox message mail of order-6"}, titlesOfActs(t, shop.DB))
+	assert.ElementsMatch(t, []string{"send-invoice order-1", "call charge of flow:checkout order-4", "outbox message mail of order-6"}, titlesOfActs(t, shop.DB))
 	assert.Empty(t, titlesOfActs(t, forgetful{shop.DB}))
 
 	shop.Advance(time.Second)

@@ -3,14 +3,12 @@ package ops_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
@@ -160,24 +158,6 @@ func TestCallInDoubtHasItsErrorEverywhere(t *testing.T) {
 	require.NoError(t, s.do(subject, ops.Decision{Action: ops.Erase}))
 	assert.NotContains(t, s.item(calls[0].Subject).Error, "certificate")
 	assert.Empty(t, listAll(t, s.db, ops.Filter{Kind: countersign.DeliverySubject, Error: "certificate"}))
-}
-
-func TestCallOfAJobStoresOnlyASafeText(t *testing.T) {
-	for want, failure := range map[string]error{
-		"*errors.errorString (its text is stored only with ack.Safe)": errors.New(expired),
-		"the bank is silent": ack.Safe(errors.New("the bank is silent")),
-	} {
-		s := newFlowShop(t, byInput)
-		job := s.defineScripted()
-		subject := s.add(job.Job, "42", occurrence.RecordOptions{})
-		s.attempt(job, func(ctx context.Context, c occurrence.Claimed) error {
-			_, err := ack.Call(ctx, s.db, c, "charge", fails(failure), nil)
-			return err
-		})
-		story := show(t, s.db, subject)
-		assert.Equal(t, want, story.Items[0].Error)
-		assert.NotContains(t, fmt.Sprintf("%+v", story), "certificate")
-	}
 }
 
 func TestErrorOfACallIsBoundedAndIsText(t *testing.T) {

@@ -1,7 +1,6 @@
 package ops_test
 
 import (
-	"context"
 	"errors"
 	"testing"
 	"time"
@@ -39,13 +38,7 @@ func TestRetryingJobHasNotChangedJustBecauseItHasFailedAgain(t *testing.T) {
 		"other error": {func(s *flowShop, job *scriptedJob) { s.attempt(job, failWith("no address")) }, "done", "changed"},
 		"due":         {func(s *flowShop, _ *scriptedJob) { s.Advance(time.Hour) }, noDelay, "done"},
 		"under way":   {func(s *flowShop, _ *scriptedJob) { s.claim() }, noDelay, "changed"},
-		"asleep":      {func(s *flowShop, job *scriptedJob) { s.attempt(job, s.sleep) }, "changed", "changed"},
-		"next step": {func(s *flowShop, job *scriptedJob) {
-			s.attempt(job, func(ctx context.Context, c occurrence.Claimed) error {
-				_, err := occurrence.Step(ctx, s.db, c, "charge", succeeds)
-				return errors.Join(err, errors.New("timeout after 30s"))
-			})
-		}, "changed", "changed"},
+		"postponed":   {func(s *flowShop, job *scriptedJob) { s.attempt(job, postpone) }, "changed", "changed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newFlowShop(t, byInput)

@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -24,9 +26,14 @@ func newBusyStore(t *testing.T) *memory.Store {
 	ctx := t.Context()
 	breakJobs(t, db, "no", "1")
 	runJobsWith(t, db, "mail", numberedIDs("", 2), func(context.Context, occurrence.Claimed) error { return errors.New("down") })
-	runJobsWith(t, db, "trial", numberedIDs("", 3), func(ctx context.Context, c occurrence.Claimed) error {
-		return occurrence.Sleep(ctx, db, c, "free", 24*time.Hour)
-	})
+	trial := flow.Define[int, int]("trial", flow.Options{})
+	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
+	trial.Handle(worker, func(f *flow.Run, _ int) (int, error) { return 0, flow.Sleep(f, "free", 24*time.Hour) })
+	for range 3 {
+		_, err := trial.Start(ctx, db, 1, nil)
+		require.NoError(t, err)
+	}
+	countersigntest.Work(t, worker)
 	remind := occurrence.Define[int]("remind", occurrence.JobOptions{})
 	for _, delay := range []time.Duration{0, time.Minute} {
 		_, err := remind.Record(ctx, db, 1, &occurrence.RecordOptions{Delay: delay})
@@ -65,7 +72,7 @@ func TestCountsAgreeWithTheirLists(t *testing.T) {
 			{Kind: "delivery"}:                                               {},
 			{Kind: "schedule"}:                                               {},
 			{Kind: "trigger"}:                                                {"": 4, "active": 4},
-			{Trigger: "trigger/default/default/trial"}:                       {"waiting": 3, "sleeping": 3},
+			{Trigger: "trigger/default/default/countersign.flow:trial"}:      {"waiting": 3, "sleeping": 3},
 		} {
 			all, err := ops.Count(t.Context(), db, f)
 			require.NoError(t, err)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
@@ -114,17 +115,22 @@ func TestReplayKeepsAndNamesTheDataSubjectOfItsLetter(t *testing.T) {
 
 func TestDataSubjectOfAStepEndsWithIt(t *testing.T) {
 	s := newSubjectShop(t)
-	batch := occurrence.Define[int]("batch", occurrence.JobOptions{})
-	batch.Handle(s.worker, func(ctx context.Context, _ int, job occurrence.Claimed) error {
-		_, err := occurrence.Step(ctx, s.db, job, "ada", func(ctx context.Context, _ string) (bool, error) {
+	batch := flow.Define[int, bool]("batch", flow.Options{})
+	batch.Handle(s.worker, func(f *flow.Run, _ int) (bool, error) {
+		_, err := flow.Step(f, "ada", func(ctx context.Context, _ string) (bool, error) {
 			countersign.SetDataSubject(ctx, "ada")
 			s.record(ctx, "of ada", inAWeek)
 			return true, nil
 		})
-		s.record(ctx, "shared", inAWeek)
-		return err
+		if err != nil {
+			return false, err
+		}
+		return flow.Step(f, "all", func(ctx context.Context, _ string) (bool, error) {
+			s.record(ctx, "shared", inAWeek)
+			return true, nil
+		})
 	})
-	_, err := batch.Record(t.Context(), s.db, 1, nil)
+	_, err := batch.Start(t.Context(), s.db, 1, nil)
 	require.NoError(t, err)
 	s.workAfter(0)
 

@@ -18,6 +18,8 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/testing/harness/storedsteps"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -91,8 +93,8 @@ func (d *privacyDesk) withWorker() *privacyDesk {
 		return d.handle(ctx, "of-job", job.ID, data, plainJob, nil)
 	})
 	givenUp.Handle(d.worker, func(ctx context.Context, data string, job occurrence.Claimed) error {
-		_, stepErr := occurrence.Step(ctx, d.db, job, "address", echo(data))
-		_, callErr := ack.Call(ctx, d.db, job, "charge", echo(data), nil)
+		stepErr := storedsteps.Write(ctx, d.db, job, jobstep.Result, "address", data)
+		callErr := storedsteps.WriteCall(ctx, d.db, job, "charge", data)
 		return occurrence.Never(errors.Join(stepErr, callErr, errors.New("no delivery to "+data)))
 	})
 	givenUp.OnGiveUp(d.worker, func(ctx context.Context, data string, _ occurrence.Claimed, _ occurrence.Occurrence) error {

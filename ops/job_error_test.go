@@ -35,8 +35,8 @@ func failWith(text string) func(context.Context, occurrence.Claimed) error {
 	return func(context.Context, occurrence.Claimed) error { return errors.New(text) }
 }
 
-func (s *flowShop) sleep(ctx context.Context, c occurrence.Claimed) error {
-	return occurrence.Sleep(ctx, s.db, c, "nap", 14*24*time.Hour)
+func postpone(context.Context, occurrence.Claimed) error {
+	return occurrence.NotYet(2*time.Hour, errors.New("too early"))
 }
 
 // claim lets every back-off and lease pass, and claims the only job for a worker that never reports.
@@ -50,48 +50,18 @@ func (s *flowShop) claim() occurrence.Claimed {
 }
 
 func TestErrorOfAJobThatHasRecoveredIsOnlyInItsStory(t *testing.T) {
-	for wait, recovers := range map[string]func(*flowShop, context.Context, occurrence.Claimed) error{
-		"sleeping": (*flowShop).sleep,
-		"scheduled": func(*flowShop, context.Context, occurrence.Claimed) error {
-			return occurrence.NotYet(time.Hour, errors.New("too early"))
-		},
-	} {
-		t.Run(wait, func(t *testing.T) {
-			s := newFlowShop(t, byInput)
-			job := s.defineScripted()
-			subject := s.add(job.Job, "a", occurrence.RecordOptions{})
-			s.attempt(job, failWith("down"))
-			byError := ops.Filter{State: occurrence.Waiting, Error: "down"}
-			require.Len(t, listAll(t, s.db, byError), 1)
-
-			s.attempt(job, func(ctx context.Context, c occurrence.Claimed) error { return recovers(s, ctx, c) })
-			assert.Equal(t, wait, s.item(subject).Wait)
-			assert.Empty(t, s.item(subject).Error)
-			assert.Empty(t, listAll(t, s.db, byError))
-			assert.Equal(t, []string{"attempt_failed: down"}, errorsOf(show(t, s.db, subject)))
-		})
-	}
-}
-
-func TestRunningJobHasItsErrorUntilAStepIsStored(t *testing.T) {
 	s := newFlowShop(t, byInput)
 	job := s.defineScripted()
 	subject := s.add(job.Job, "a", occurrence.RecordOptions{})
 	s.attempt(job, failWith("down"))
-	var seen []string
-	s.attempt(job, func(ctx context.Context, c occurrence.Claimed) error {
-		read := func() {
-			story, err := ops.Show(t.Context(), s.db, subject, ops.ShowOptions{})
-			if assert.NoError(t, err) {
-				seen = append(seen, story.Items[0].Error)
-			}
-		}
-		read()
-		_, err := occurrence.Step(ctx, s.db, c, "mail", succeeds)
-		read()
-		return err
-	})
-	assert.Equal(t, []string{"down", ""}, seen)
+	byError := ops.Filter{State: occurrence.Waiting, Error: "down"}
+	require.Len(t, listAll(t, s.db, byError), 1)
+
+	s.attempt(job, postpone)
+	assert.Equal(t, "scheduled", s.item(subject).Wait)
+	assert.Empty(t, s.item(subject).Error)
+	assert.Empty(t, listAll(t, s.db, byError))
+	assert.Equal(t, []string{"attempt_failed: down"}, errorsOf(show(t, s.db, subject)))
 }
 
 func TestJobIsFailingFromItsSecondLostLeaseInARow(t *testing.T) {
@@ -119,8 +89,8 @@ func TestLostLeasesWithProgressInBetweenAreNoFailure(t *testing.T) {
 	job := s.defineScripted()
 	subject := s.add(job.Job, "a", occurrence.RecordOptions{})
 	s.claim()
-	s.attempt(job, s.sleep)
-	s.Advance(14 * 24 * time.Hour)
+	s.attempt(job, postpone)
+	s.Advance(time.Hour)
 	s.claim()
 	s.claim()
 	assert.Zero(t, s.detail("job").Failing)

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/internal/jobwait"
@@ -64,18 +63,14 @@ func (s *flowShop) add(job *occurrence.Job[string], id string, o occurrence.Reco
 // defineByID returns a job kind whose jobs do what their ids say.
 func (s *flowShop) defineByID(o occurrence.JobOptions) *occurrence.Job[string] {
 	job := occurrence.Define[string]("job", o)
-	job.Handle(s.worker, func(ctx context.Context, id string, claimed occurrence.Claimed) (err error) {
+	job.Handle(s.worker, func(_ context.Context, id string, _ occurrence.Claimed) error {
 		switch id {
 		case "fails":
 			return errors.New("no field VATNumber")
 		case "postpones":
 			return occurrence.NotYet(time.Minute, errors.New("too early"))
-		case "sleeps":
-			return occurrence.Sleep(ctx, s.db, claimed, "nap", time.Minute)
-		case "doubts":
-			_, err = ack.Call(ctx, s.db, claimed, "charge", fails(errors.New("timeout")), nil)
 		}
-		return err
+		return nil
 	})
 	return job
 }
@@ -83,26 +78,25 @@ func (s *flowShop) defineByID(o occurrence.JobOptions) *occurrence.Job[string] {
 func TestEachWaitingJobHasOneReason(t *testing.T) {
 	s := newFlowShop(t, byInput)
 	job := s.defineByID(occurrence.JobOptions{})
-	for _, id := range []string{"fails", "postpones", "sleeps", "doubts"} {
+	for _, id := range []string{"fails", "postpones"} {
 		s.add(job, id, occurrence.RecordOptions{OrderKey: id})
 	}
 	s.work()
 	s.add(job, "later", occurrence.RecordOptions{Delay: time.Minute})
 	s.add(job, "new", occurrence.RecordOptions{OrderKey: "new"})
 	s.add(job, "second", occurrence.RecordOptions{OrderKey: "new"}) // no claim has seen it
-	behind := s.add(job, "behind", occurrence.RecordOptions{OrderKey: "sleeps"})
+	behind := s.add(job, "behind", occurrence.RecordOptions{OrderKey: "postpones"})
 	want := map[string]string{
-		"job fails": "retrying", "job postpones": "scheduled", "job sleeps": "sleeping", "job doubts": "in_doubt",
+		"job fails": "retrying", "job postpones": "scheduled",
 		"job later": "scheduled", "job new": "due", "job second": "behind_order_key", "job behind": "behind_order_key",
 	}
 	assert.Equal(t, want, s.reasons())
-	assert.Contains(t, s.item(behind).Note, `order key "sleeps"`)
+	assert.Contains(t, s.item(behind).Note, `order key "postpones"`)
 
 	s.Advance(time.Hour)
 	want["job postpones"] = "due"
-	want["job sleeps"] = "due"
 	want["job later"] = "due"
-	assert.Equal(t, want, s.reasons(), "a failure and a doubt outlast their due times")
+	assert.Equal(t, want, s.reasons(), "a failure outlasts its due time")
 }
 
 func TestEachWaitingFlowHasOneReason(t *testing.T) {
@@ -129,7 +123,7 @@ func TestEachWaitingFlowHasOneReason(t *testing.T) {
 
 func TestWaitEndsWithItsCauseAlsoIfTheJobIsDueForACheck(t *testing.T) {
 	s := newFlowShop(t, byInput)
-	doubts := s.add(s.defineByID(occurrence.JobOptions{}), "doubts", occurrence.RecordOptions{})
+	doubts := s.start("doubts")
 	parent := s.start("parent")
 	s.Advance(48 * time.Hour)
 
@@ -255,9 +249,11 @@ func TestJobWaitsBehindTheCompensationOfItsOrderKey(t *testing.T) {
 	assert.Equal(t, map[string]string{"job:give-up fails": "scheduled", "job next": "behind_order_key"}, s.reasons())
 }
 
-func TestRunIsRefusedIfTheJobHasFallenAsleepSinceItWasSeen(t *testing.T) {
+func TestRunIsRefusedIfTheFlowHasFallenAsleepSinceItWasSeen(t *testing.T) {
 	s := newFlowShop(t, byInput)
-	subject := s.add(s.defineByID(occurrence.JobOptions{}), "sleeps", occurrence.RecordOptions{Delay: time.Hour})
+	_, err := checkoutFlow.Start(t.Context(), s.db, "sleeps", &occurrence.RecordOptions{Delay: time.Hour})
+	require.NoError(t, err)
+	subject := listAll(t, s.db, ops.Filter{State: "scheduled"})[0].Subject
 	seen := s.item(subject).Seen
 	s.Advance(time.Hour)
 	assert.Equal(t, seen, s.item(subject).Seen, "it has only become due")
@@ -310,7 +306,7 @@ func TestEndedJobsAreListedUntilATime(t *testing.T) {
 func TestJobsAndFlowsHaveTheStoredReasonOfTheirWait(t *testing.T) {
 	s := newFlowShop(t, byInput)
 	job := s.defineByID(occurrence.JobOptions{})
-	for _, id := range []string{"fails", "postpones", "sleeps", "doubts"} {
+	for _, id := range []string{"fails", "postpones"} {
 		s.add(job, id, occurrence.RecordOptions{})
 	}
 	for _, id := range []string{"sleeps", "parent", "doubts", "awaits"} {
@@ -329,7 +325,7 @@ func TestJobsAndFlowsHaveTheStoredReasonOfTheirWait(t *testing.T) {
 		}
 	}
 	assert.Equal(t, map[string]string{
-		"job postpones": "scheduled", "job sleeps": "sleeping", "job doubts": "in_doubt",
+		"job postpones":        "scheduled",
 		"flow:checkout sleeps": "sleeping", "flow:checkout parent": "awaiting_children", "flow:checkout doubts": "in_doubt",
 		"flow:checkout awaits": "awaiting_signal",
 	}, got)
@@ -370,15 +366,14 @@ func TestStoreWithoutPrivateReadsTellsWhatThePublicFieldsShow(t *testing.T) {
 	s := newFlowShop(t, byInput)
 	job := s.defineByID(occurrence.JobOptions{})
 	s.add(job, "fails", occurrence.RecordOptions{})
-	s.add(job, "sleeps", occurrence.RecordOptions{})
+	s.add(job, "postpones", occurrence.RecordOptions{})
+	s.start("sleeps")
 	s.start("awaits")
 	db := forgetful{s.db}
 	assert.Equal(t, []string{"job fails waiting"}, titles(listAll(t, db, ops.Filter{State: "retrying"})))
 	assert.Equal(t, []string{"flow:checkout awaits waiting"}, titles(listAll(t, db, ops.Filter{State: "awaiting_signal"})))
-	assert.Equal(t, []string{"job sleeps waiting"}, titles(listAll(t, db, ops.Filter{State: "sleeping"})))
-	scheduled := listAll(t, reasonless{db}, ops.Filter{State: "scheduled", Name: "job"})
-	require.Len(t, scheduled, 1)
-	assert.Contains(t, scheduled[0].Note, "may sleep")
+	assert.Equal(t, []string{"flow:checkout sleeps waiting"}, titles(listAll(t, db, ops.Filter{State: "sleeping"})))
+	assert.Equal(t, []string{"job postpones waiting"}, titles(listAll(t, reasonless{db}, ops.Filter{State: "scheduled", Name: "job"})))
 	_, err := ops.List(t.Context(), db, ops.Filter{State: "rate_limited"})
 	var unsupported *store.UnsupportedError
 	require.ErrorAs(t, err, &unsupported)

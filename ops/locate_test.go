@@ -2,11 +2,10 @@ package ops_test
 
 import (
 	"context"
-	"errors"
 	"testing"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -45,17 +44,8 @@ func TestResultOfAFlowsCallIsFoundAlsoIfAnOperatorHasGivenIt(t *testing.T) {
 
 func TestSearchSaysWhichKeysItCannotFind(t *testing.T) {
 	s := newFlowShop(t, byInput)
-	var key string
-	pay := occurrence.Define[string]("pay", occurrence.JobOptions{Attempts: 1})
-	pay.Handle(s.worker, func(ctx context.Context, _ string, job occurrence.Claimed) error {
-		_, err := occurrence.Step(ctx, s.db, job, "charge", func(_ context.Context, given string) (int, error) {
-			key = given
-			return 0, errors.New("timeout")
-		})
-		return err
-	})
-	s.record(pay, occurrence.RecordOptions{})
-	s.work()
+	s.start("completes")
+	key := jobstep.ProviderKey("a job", "a step that has stored nothing")
 	for _, isScan := range []bool{false, true} {
 		found, err := ops.Locate(t.Context(), s.db, key, ops.LocateOptions{Scan: isScan})
 		require.NoError(t, err)

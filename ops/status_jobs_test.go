@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -19,20 +20,20 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A worker handles one job, and stops. A day later, only what is really unfinished needs attention.
-func TestWhatJobsLeaveBehind(t *testing.T) {
-	type handler func(ctx context.Context, db *memory.Store, job occurrence.Claimed) error
+// A worker runs one flow, and stops. A day later, only what is really unfinished needs attention.
+func TestWhatFlowsLeaveBehind(t *testing.T) {
+	type handler func(f *flow.Run, db *memory.Store) (int, error)
 	call := func(answer error) handler {
-		return func(ctx context.Context, db *memory.Store, job occurrence.Claimed) error {
-			_, _ = ack.Call(ctx, db, job, "charge", func(context.Context, string) (int, error) { return 1, answer }, nil)
-			return nil
+		return func(f *flow.Run, _ *memory.Store) (int, error) {
+			_, _ = flow.Call(f, "charge", func(context.Context, string) (int, error) { return 1, answer }, nil,
+				flow.Optional, flow.Attempts(1))
+			return 0, nil
 		}
 	}
 	sleep := func(d time.Duration) handler {
-		return func(ctx context.Context, db *memory.Store, job occurrence.Claimed) error {
-			return occurrence.Sleep(ctx, db, job, "wait", d)
-		}
+		return func(f *flow.Run, _ *memory.Store) (int, error) { return 0, flow.Sleep(f, "wait", d) }
 	}
+	const trigger = "trigger countersign.flow:checkout "
 	no := errors.New("no")
 	for name, c := range map[string]struct {
 		handle handler
@@ -41,21 +42,23 @@ func TestWhatJobsLeaveBehind(t *testing.T) {
 		"a call is answered":    {call(nil), nil},
 		"a call is not done":    {call(ack.NotDone(no)), nil},
 		"a call is refused":     {call(ack.Never(no)), nil},
-		"a call is in doubt":    {call(no), []string{"gate countersign.call 24h0m0s 1", "trigger checkout 24h0m0s 0"}},
+		"a call is in doubt":    {call(no), []string{"gate countersign.call 24h0m0s 1", trigger + "24h0m0s 0"}},
 		"it sleeps":             {sleep(48 * time.Hour), nil},
-		"it has slept too long": {sleep(20 * time.Hour), []string{"trigger checkout 4h0m0s 0"}},
-		"it sends a message": {func(ctx context.Context, db *memory.Store, _ occurrence.Claimed) error {
-			return relay.Send(ctx, db, relay.Message{Kind: "orders", Key: "42"})
+		"it has slept too long": {sleep(20 * time.Hour), []string{trigger + "4h0m0s 0"}},
+		"it sends a message": {func(f *flow.Run, db *memory.Store) (int, error) {
+			return flow.Step(f, "send", func(ctx context.Context, _ string) (int, error) {
+				return 0, relay.Send(ctx, db, relay.Message{Kind: "orders", Key: "42"})
+			})
 		}, []string{"relay orders 24h0m0s 0"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			database := countersigntest.Memory(t)
 			db := database.Open()
-			checkout := occurrence.Define[int]("checkout", occurrence.JobOptions{})
-			_, err := checkout.Record(t.Context(), db, 1, nil)
+			checkout := flow.Define[int, int]("checkout", flow.Options{})
+			_, err := checkout.Start(t.Context(), db, 1, nil)
 			require.NoError(t, err)
 			worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
-			checkout.Handle(worker, func(ctx context.Context, _ int, job occurrence.Claimed) error { return c.handle(ctx, db, job) })
+			checkout.Handle(worker, func(f *flow.Run, _ int) (int, error) { return c.handle(f, db) })
 			countersigntest.Work(t, worker)
 			database.Advance(24 * time.Hour)
 			assert.Equal(t, c.want, needingAttention(t, db))

@@ -28,17 +28,9 @@ func TestJobFollowsTheStepThatHasEnqueuedIt(t *testing.T) {
 			}
 			return "", nil
 		})
-		s.worker.Handle("plain", func(ctx context.Context, job occurrence.Claimed) error {
-			_, err := occurrence.StepTx(ctx, s.db, job, "d", func(ctx context.Context, tx *memory.Tx) (int, error) {
-				return mail(ctx, s, tx, "d")
-			})
-			return err
-		})
 		s.start("42")
-		require.NoError(t, occurrence.RecordFollowUp(t.Context(), s.db, "plain", "43", 1))
-		s.work()
 
-		for _, step := range []string{"a", "b", "c", "d"} {
+		for _, step := range []string{"a", "b", "c"} {
 			id := occurrence.ID(countersign.DefaultScope(), "mail", step)
 			own := show(t, s.db, countersign.NewSubject(countersign.JobSubject, id))
 			for _, story := range []ops.Story{own, show(t, s.db, own.Items[0].Cause)} {

@@ -38,7 +38,7 @@ func TestWorstRecordOfAnOrderDecidesItsVerdict(t *testing.T) {
 	shop := incident.New(t, "")
 	for order, want := range map[int][2]string{
 		incident.Bounced:  {"quarantined", "The job send-invoice order-1 is quarantined since "},
-		incident.InDoubt:  {"in_doubt", "The job checkout order-4 is in doubt: nobody knows whether the call charge has happened."},
+		incident.InDoubt:  {"in_doubt", "The flow checkout order-4 is in doubt: nobody knows whether the call charge has happened."},
 		incident.Refused:  {"failed", "The message place-order order-5 was refused by its handler."},
 		incident.Parked:   {"parked", "The outbox message mail of order-6 is parked in the outbox since "},
 		incident.Observed: {"quarantined", "The partition order-7 of bookkeeping is quarantined"},

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"regexp"
@@ -18,9 +17,11 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/internal/testing/harness/storedsteps"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
@@ -233,20 +234,16 @@ func (s *shell) plantJobs() {
 	s.fail(claimed[0])
 	job := s.claim(scope, occurrence.GiveUpTrigger("checkout"))
 	s.plantWorkOf(job)
-	_, err = ack.Call(ctx, s.db, job, "lost", func(context.Context, string) (string, error) { return "", ack.Safe(errors.New(marker)) }, nil)
-	require.Error(s, err)
+	require.NoError(s, storedsteps.WriteLostCall(ctx, s.db, job, "lost", marker))
 }
 
-// plantWorkOf stores all that the handler of a job can.
+// plantWorkOf stores all that the handler of a job can, and the steps that a job has in an old database.
 func (s *shell) plantWorkOf(job occurrence.Claimed) {
 	ctx := s.Context()
-	marked := func(context.Context, string) (string, error) { return marker, nil }
-	_, err := occurrence.Step(ctx, s.db, job, "step", marked)
-	require.NoError(s, err)
-	_, err = ack.Call(ctx, s.db, job, "call", marked, nil)
-	require.NoError(s, err)
+	require.NoError(s, storedsteps.Write(ctx, s.db, job, jobstep.Result, "step", marker))
+	require.NoError(s, storedsteps.WriteCall(ctx, s.db, job, "call", marker))
 	key := receipt.Key{Namespace: countersign.Namespace{EventStore: "shop", Name: "eu"}, Occurrence: job.ID, Effect: "effect"}
-	_, err = receipt.Record(ctx, s.db, receipt.RecordEffect{Effect: receipt.Effect{Key: key}, Response: markedJSON})
+	_, err := receipt.Record(ctx, s.db, receipt.RecordEffect{Effect: receipt.Effect{Key: key}, Response: markedJSON})
 	require.NoError(s, err)
 	s.answer("of-job", job.ID, false)
 	s.giveUp("jobs:" + job.ID)

@@ -1,15 +1,14 @@
 package main
 
 import (
-	"context"
 	"encoding/json"
-	"errors"
 	"strings"
 	"testing"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/testing/harness/storedsteps"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -23,16 +22,12 @@ func TestEraseTenantNeedsItsPreviewAndLeavesNoData(t *testing.T) {
 		s.recordMarked(ctx, occurrence.Record{Trigger: "checkout", IdempotencyID: "1", UniqueKey: marker})
 		claimed := s.claim(tenant("eu"), "checkout")
 		s.plantWorkOf(claimed)
-		var idempotencyKey string
-		_, err := ack.Call(ctx, s.db, claimed, "lost", func(_ context.Context, key string) (string, error) {
-			idempotencyKey = key
-			return "", errors.New(marker)
-		}, nil)
-		require.Error(s, err)
+		require.NoError(s, storedsteps.WriteLostCall(ctx, s.db, claimed, "lost", "timeout"))
+		idempotencyKey := jobstep.ProviderKey(claimed.GlobalID, "lost")
 		job := s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "1", LimitKey: marker})
 		caused := countersign.WithCause(ctx, countersign.NewSubject(countersign.JobSubject, job.ID))
 		require.NoError(s, relay.Send(caused, s.db, relay.Message{Kind: "mail", Key: marker, Payload: markedJSON}))
-		_, err = occurrence.NewClient(s.db, countersign.Application("shop")).Record(caused, occurrence.Record{Trigger: "hook", IdempotencyID: "1", Payload: markedJSON})
+		_, err := occurrence.NewClient(s.db, countersign.Application("shop")).Record(caused, occurrence.Record{Trigger: "hook", IdempotencyID: "1", Payload: markedJSON})
 		require.NoError(s, err)
 		limit := occurrence.NewLimit("endpoint", occurrence.LimitOptions{Concurrency: 1, PerKey: true})
 		for _, key := range []string{marker, "eu"} {

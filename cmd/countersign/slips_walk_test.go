@@ -41,7 +41,7 @@ var workingLines = map[string][]string{
 	"replay":           {"delivery/orders:1 delivery/orders:2", "-all -name=orders -seen=TOKEN"},
 	"withdraw":         {"delivery/returns:1"},
 	"resolve":          {"-all -absent -seen=TOKEN"},
-	"pause":            {"trigger/default/default/send-invoice trigger/default/default/checkout", "-all -tenant=north"},
+	"pause":            {"trigger/default/default/send-invoice trigger/default/default/ask-for-review", "-all -tenant=north"},
 	"resume":           {"mail"},
 	"limits":           {"-concurrency=3 -tenant=north export", "-concurrency=3 -key=slow endpoint"},
 	"close":            {"owner/sale-0 owner/sale-1"},

@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
@@ -29,6 +30,22 @@ func (s *server) attempt(handle func(context.Context, *memory.Store, occurrence.
 	job.Handle(w, func(ctx context.Context, _ string, c occurrence.Claimed) error { return handle(ctx, db, c) })
 	for _, id := range ids {
 		_, err := job.Record(s.Context(), db, id, &occurrence.RecordOptions{ID: id})
+		require.NoError(s, err)
+	}
+	_, err := w.RunDue(s.Context())
+	require.NoError(s, err)
+}
+
+// startTrials starts flows that sleep for two weeks.
+func (s *server) startTrials(ids ...string) {
+	s.Helper()
+	db := memory.Open(s.databases[shopDSN])
+	defer db.Close()
+	trial := flow.Define[int, int]("trial", flow.Options{})
+	w := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
+	trial.Handle(w, func(f *flow.Run, _ int) (int, error) { return 0, flow.Sleep(f, "free", 14*24*time.Hour) })
+	for _, id := range ids {
+		_, err := trial.Start(s.Context(), db, 1, &occurrence.RecordOptions{ID: id})
 		require.NoError(s, err)
 	}
 	_, err := w.RunDue(s.Context())
@@ -93,20 +110,18 @@ func TestOutcomeKeepsItsOwnErrorFlag(t *testing.T) {
 
 func TestRunAllEndsSleepsOnlyIfTheyAreChosen(t *testing.T) {
 	s := newServer(t)
-	s.attempt(func(ctx context.Context, db *memory.Store, c occurrence.Claimed) error {
-		return occurrence.Sleep(ctx, db, c, "free", 14*24*time.Hour)
-	}, "1", "2")
+	s.startTrials("1", "2")
 	s.failWith(errors.New("down"), "3")
 
-	assert.Regexp(t, `(?s)bill 3 +retrying: down.*bill 1 +sleeping`, s.run(0, "list -state waiting"))
-	assert.Contains(t, s.run(0, "run -reason r -dry-run -json bill"), `"included":{"retrying":1},"left_out":{"sleeping":2}`)
+	assert.Regexp(t, `(?s)bill 3 +retrying: down.*flow:trial 1 +sleeping`, s.run(0, "list -state waiting"))
+	assert.Contains(t, s.run(0, "run -reason r -dry-run -json -state waiting"), `"included":{"retrying":1},"left_out":{"sleeping":2}`)
 	out := s.run(0, "run -reason r -all")
 	assert.Contains(t, out, "1 record: 1 done")
 	assert.Contains(t, out, "2 sleeping.\nTo run those too, choose them with -state sleeping.")
 	assert.Regexp(t, `jobs +sleeping +2\n`, s.run(0, "counts"))
 	assert.Regexp(t, `(?s)jobs +retrying +1\n.*jobs +sleeping +0\n`, s.run(0, "counts -error down"))
 	assert.Contains(t, s.run(0, "run -reason r -all -state sleeping"), "2 records: 2 done")
-	assert.Contains(t, s.run(0, "counts -json bill"), `{"kind":"job","state":"sleeping","count":0}`)
+	assert.Contains(t, s.run(0, "counts -json flow:trial"), `{"kind":"job","state":"sleeping","count":0}`)
 }
 
 func TestRunAllSendsTheOutboxMessagesThatHaveFailed(t *testing.T) {

@@ -93,19 +93,15 @@ func TestOfferedRunEndsOnlyTheWaitThatWasSeen(t *testing.T) {
 
 func TestOfferedRunOfAHeldJobOutlastsItsTries(t *testing.T) {
 	w := newWorkshop(t)
-	occurrence.Define[int]("bill", occurrence.JobOptions{}).Handle(w.worker, func(ctx context.Context, _ int, job occurrence.Claimed) error {
-		if w.isBack {
-			_, err := occurrence.Step(ctx, w.db, job, "price", func(context.Context, string) (string, error) { return "", nil })
-			return err
-		}
-		_, err := occurrence.Step(ctx, w.db, job, "price", func(context.Context, string) (int, error) { return 1, nil })
-		return errors.Join(err, errors.New("connection refused"))
+	type before struct{ ID, Cents int }
+	type after struct{ ID, AmountCents int }
+	occurrence.Define[after]("bill", occurrence.JobOptions{}).Handle(w.worker, func(context.Context, after, occurrence.Claimed) error {
+		return nil
 	})
-	_, err := occurrence.Define[int]("bill", occurrence.JobOptions{}).Record(t.Context(), w.db, 1, &occurrence.RecordOptions{ID: "order-1"})
+	older := occurrence.Define[before]("bill", occurrence.JobOptions{})
+	_, err := older.Record(t.Context(), w.db, before{1, 900}, &occurrence.RecordOptions{ID: "order-1"})
 	require.NoError(t, err)
 	w.pass(0)
-	w.isBack = true // the new code has another type for the stored result
-	w.pass(time.Hour)
 	require.Contains(t, w.run(0, "list -state held"), "order-1")
 	run := w.offered("run")
 	w.pass(time.Hour)

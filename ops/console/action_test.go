@@ -57,7 +57,7 @@ func TestEachActionIsDoneAndRecorded(t *testing.T) {
 func TestFormIsCorrectedWithoutLosingItsText(t *testing.T) {
 	shop := incident.New(t, "")
 	preview := newClient(t, shop.DB, "ann").get("?page=list&kind=delivery").click("It happened")
-	requireInOrder(t, preview.text(), "It comes from checkout order-4", shop.DoubtfulKey)
+	requireInOrder(t, preview.text(), "It comes from flow:checkout order-4", shop.DoubtfulKey)
 	for objection, typed := range map[string][]string{
 		"Give a reason":  {"reason", " ", "evidence", "kept"},
 		"Give the id":    {"reason", "kept"},

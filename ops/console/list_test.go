@@ -15,6 +15,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
@@ -36,6 +37,7 @@ type jobShop struct {
 	ann    client
 
 	invoice, trial *occurrence.Job[string]
+	freePeriod     *flow.Flow[int, int]
 }
 
 func newJobShop(t *testing.T) *jobShop {
@@ -47,16 +49,13 @@ func newJobShop(t *testing.T) *jobShop {
 	s.invoice = occurrence.Define[string]("invoice", occurrence.JobOptions{Attempts: 1})
 	s.invoice.Handle(s.worker, func(_ context.Context, text string, _ occurrence.Claimed) error { return errors.New(text) })
 	s.trial = occurrence.Define[string]("trial", occurrence.JobOptions{Backoff: func(int) time.Duration { return time.Hour }})
-	s.trial.Handle(s.worker, func(ctx context.Context, text string, job occurrence.Claimed) error {
-		if text != "" {
-			return errors.New(text)
-		}
-		return occurrence.Sleep(ctx, s.db, job, "free-period", 14*24*time.Hour)
-	})
+	s.trial.Handle(s.worker, func(_ context.Context, text string, _ occurrence.Claimed) error { return errors.New(text) })
+	s.freePeriod = flow.Define[int, int]("free-period", flow.Options{})
+	s.freePeriod.Handle(s.worker, func(f *flow.Run, _ int) (int, error) { return 0, flow.Sleep(f, "wait", 14*24*time.Hour) })
 	return s
 }
 
-// run lets jobs have their first attempt, which fails with a text. A trial without one sleeps.
+// run lets jobs have their first attempt, which fails with a text.
 func (s *jobShop) run(job *occurrence.Job[string], text string, ids ...string) {
 	s.t.Helper()
 	for _, id := range ids {
@@ -65,6 +64,16 @@ func (s *jobShop) run(job *occurrence.Job[string], text string, ids ...string) {
 	}
 	_, err := s.worker.RunDue(s.t.Context())
 	require.NoError(s.t, err)
+}
+
+// sleep starts flows, which fall asleep.
+func (s *jobShop) sleep(ids ...string) {
+	s.t.Helper()
+	for _, id := range ids {
+		_, err := s.freePeriod.Start(s.t.Context(), s.db, 1, &occurrence.RecordOptions{ID: id})
+		require.NoError(s.t, err)
+	}
+	countersigntest.Work(s.t, s.worker)
 }
 
 func idsFrom(prefix string, n int) []string {
@@ -88,14 +97,14 @@ func TestTabsCountStatesAndLeaveOutRareReasons(t *testing.T) {
 	s := newJobShop(t)
 	s.run(s.invoice, "550", "a", "b")
 	s.run(s.trial, "no mail server", "c", "d", "e")
-	s.run(s.trial, "", "f")
+	s.sleep("f")
 
 	list := s.ann.get(jobList)
 	assert.Equal(t, "Needs attention 2 Waiting 4 Running 0 Completed Quarantined 2 Cancelled Failed", list.part("nav", `class="tabs"`))
 	assert.Equal(t, "Why they wait Due 0 Scheduled 0 Retrying 3 Sleeping 1", list.part("nav", `class="tabs reasons"`))
 	assert.Equal(t, 3, list.click("Retrying 3").numRows())
 	assert.Contains(t, list.get(jobList+"&state=in_doubt").text(), "In doubt 0", "the current tab stays")
-	assert.Contains(t, list.get(jobList+"&name=trial").text(), "Needs attention 0 Waiting 4")
+	assert.Contains(t, list.get(jobList+"&name=trial").text(), "Needs attention 0 Waiting 3")
 	assert.Contains(t, list.get(jobList+"&error=550").text(), "Needs attention 2 Waiting 0 Running 0")
 	assert.Equal(t, "Why they wait Due 0 Scheduled 0 Retrying 3", list.get(jobList+"&error=mail&since=1h").part("nav", `class="tabs reasons"`))
 	assert.Equal(t, "All 2 Jobs 2", list.get("?page=list&error=550").part("nav", `class="tabs"`))
@@ -103,7 +112,7 @@ func TestTabsCountStatesAndLeaveOutRareReasons(t *testing.T) {
 	waiting := list.click("Waiting 4")
 	assert.Equal(t, 4, waiting.numRows())
 	assert.Contains(t, waiting.text(), "no mail server Retrying")
-	assert.Regexp(t, `trial f job .*Sleeping`, waiting.text())
+	assert.Regexp(t, `free-period f flow .*Sleeping`, waiting.text())
 	assert.Contains(t, s.ann.search("f").text(), "Sleeping")
 }
 
@@ -235,10 +244,10 @@ func TestListOutlivesItsCounts(t *testing.T) {
 
 func TestRunAllLeavesSleepsToTheirOwnTab(t *testing.T) {
 	s := newJobShop(t)
-	s.run(s.trial, "", idsFrom("earlier-", 5)...)
+	s.sleep(idsFrom("earlier-", 5)...)
 	s.run(s.trial, "no mail server", idsFrom("today-", 12)...)
 
-	preview := s.ann.get(jobList + "&state=waiting&name=trial").click("Run all now")
+	preview := s.ann.get(jobList + "&state=waiting").click("Run all now")
 	requireInOrder(t, preview.text(), "12 records", "12 Retrying", "12 «no mail server»", "Left out", "5 sleeping")
 	assert.Contains(t, finish(preview.submit("reason", "it is back")).text(), "Made due 12")
 

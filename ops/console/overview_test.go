@@ -23,7 +23,7 @@ func TestOverviewSaysWhatIsStuckAndWhy(t *testing.T) {
 	for _, concern := range []string{
 		"job kind send-invoice 3 jobs are quarantined 3 smtp: 552 mailbox is full",
 		"1 outbox message is parked order-6 confirm Parked no template for",
-		"1 call needs a decision call charge of checkout order-",
+		"1 call needs a decision call charge of flow:checkout order-",
 		"Ask the other system",
 		"1 partition is quarantined bookkeeping order-7 Quarantined no account for card",
 		"export 2 tenants Work has waited for 1 h 59 min",

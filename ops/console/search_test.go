@@ -20,7 +20,7 @@ import (
 func TestPaymentInDoubtIsResolvedInTwoClicksAfterTheSearch(t *testing.T) {
 	shop := incident.New(t, "")
 	ann := newClient(t, shop.DB, "ann")
-	const verdict = "The job checkout order-4 is in doubt: nobody knows whether the call charge has happened."
+	const verdict = "The flow checkout order-4 is in doubt: nobody knows whether the call charge has happened."
 	requireInOrder(t, ann.search("order-4").text(), verdict, shop.DoubtfulKey, "It happened", "Timeline", "place-order order-4")
 	requireInOrder(t, ann.search("order-4").click("place-order order-4").text(), verdict, "Timeline")
 	found := ann.search(shop.DoubtfulKey)
@@ -29,7 +29,7 @@ func TestPaymentInDoubtIsResolvedInTwoClicksAfterTheSearch(t *testing.T) {
 	found.click("It happened").submit("reason", "the bank has it", "evidence", "ch_1")
 	shop.Work(t)
 	assert.Contains(t, ann.search("order-4").text(), "All else that was found is done.")
-	assert.Contains(t, ann.get("?page=audit").text(), "ann Resolved as happened call charge of checkout order-4")
+	assert.Contains(t, ann.get("?page=audit").text(), "ann Resolved as happened call charge of flow:checkout order-4")
 }
 
 func TestHeldFlowIsResolvedFromTheSearchWhichShowsItsSteps(t *testing.T) {

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
@@ -20,6 +19,7 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/internal/testing/harness/storedsteps"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
@@ -27,6 +27,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -149,10 +150,10 @@ func (s stall) addJobs() {
 			return occurrence.Never(failure)
 		case "retrying":
 			return failure
-		case "calling": // unlike a flow's call, that of a job can be given up
+		case "calling": // unlike a flow's call, a stored call of a job can be given up
 			s.note(private, countersign.DeliverySubject, jobstep.CallPrefix+job.ID+"/"+s.name(private, "call"))
-			_, err := ack.Call(ctx, s.db, job, s.name(private, "call"), func(context.Context, string) (string, error) { return "", failure }, nil)
-			return err
+			assert.NoError(s.t, storedsteps.WriteLostCall(ctx, s.db, job, s.name(private, "call"), "timeout"))
+			return occurrence.NotYet(time.Hour, nil)
 		default:
 			return nil
 		}

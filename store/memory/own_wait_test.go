@@ -13,17 +13,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Only the context could tell that this step is inside a transaction.
-func TestStepThatWaitsForItsHandlersTransactionFails(t *testing.T) {
+// Only the context could tell that this write is inside a transaction.
+func TestWriteThatWaitsForItsHandlersTransactionFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()
 		nested := occurrence.Define[int]("nested", occurrence.JobOptions{Attempts: 1})
 		_, err := nested.Record(t.Context(), db, 1, nil)
 		require.NoError(t, err)
 		w := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
-		nested.Handle(w, func(ctx context.Context, _ int, job occurrence.Claimed) error {
+		nested.Handle(w, func(ctx context.Context, _ int, _ occurrence.Claimed) error {
 			return db.InTx(ctx, func(context.Context, *memory.Tx) error {
-				_, err := occurrence.Step(ctx, db, job, "inner", func(context.Context, string) (int, error) { return 1, nil })
+				_, err := nested.Record(ctx, db, 2, nil)
 				return err
 			})
 		})

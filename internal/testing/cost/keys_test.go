@@ -2,17 +2,17 @@ package cost_test
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/testing/harness/storedsteps"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -31,7 +31,7 @@ func (k givenKeys) step(title, result string, err error) func(context.Context, s
 	}
 }
 
-// giveKeys runs jobs and a flow that end in each way, and publishes one of two outbox messages.
+// giveKeys runs jobs with stored steps and a flow that is undone, and publishes one of two outbox messages.
 func giveKeys(t *testing.T, db store.Backend) givenKeys {
 	t.Helper()
 	ctx := t.Context()
@@ -39,13 +39,17 @@ func giveKeys(t *testing.T, db store.Backend) givenKeys {
 	w := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
 	pay := occurrence.Define[string]("pay", occurrence.JobOptions{Concurrency: 1})
 	pay.Handle(w, func(ctx context.Context, id string, job occurrence.Claimed) error {
-		failures := map[string]error{id: errors.New("timeout")}
 		keys[job.GlobalID] = "pay " + id
-		if _, err := occurrence.Step(ctx, db, job, "mail", keys.step("pay "+id, "sent", failures["failing"])); err != nil {
+		keys[jobstep.ProviderKey(job.GlobalID, "mail")] = "pay " + id
+		if err := storedsteps.Write(ctx, db, job, jobstep.Result, "mail", "sent"); err != nil {
 			return err
 		}
-		_, err := ack.Call(ctx, db, job, "charge", keys.step("pay "+id, "ch_"+id, failures["doubtful"]), nil)
-		return err
+		keys[jobstep.ProviderKey(job.GlobalID, "charge")] = "pay " + id
+		if id == "done" {
+			return storedsteps.WriteCall(ctx, db, job, "charge", "ch_done")
+		}
+		assert.NoError(t, storedsteps.WriteLostCall(ctx, db, job, "charge", "timeout"))
+		return occurrence.NotYet(time.Hour, nil)
 	})
 	trip := flow.Define[string, string]("trip", flow.Options{Attempts: 1})
 	trip.Handle(w, func(f *flow.Run, _ string) (string, error) {
@@ -59,7 +63,7 @@ func giveKeys(t *testing.T, db store.Backend) givenKeys {
 		}
 		return flow.Step(f, "confirm", keys.step(title, "", flow.NewError("declined")))
 	})
-	for _, id := range []string{"done", "failing", "doubtful"} {
+	for _, id := range []string{"done", "doubtful"} {
 		require.NoError(t, errorOf(pay.Record(ctx, db, id, &occurrence.RecordOptions{ID: id})))
 		require.NoError(t, errorOf(w.RunDue(ctx)))
 	}
@@ -77,7 +81,7 @@ func giveKeys(t *testing.T, db store.Backend) givenKeys {
 	}
 	published := relay.Result{EffectID: claimed[0].Publications[0].Effect.ID, Outcome: durable.Applied}
 	require.NoError(t, errorOf(db.SettleEffects(ctx, relay.SettleEffects{Lease: claimed[0].Lease, Results: []relay.Result{published}})))
-	require.Len(t, keys, 13)
+	require.Len(t, keys, 11)
 	return keys
 }
 

@@ -11,17 +11,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
-
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // mostClicks is how many clicks an incident may take after the overview or the search. The one that confirms counts, and typing does not.
@@ -138,28 +138,40 @@ func TestEveryIncidentEndsInThreeClicks(t *testing.T) {
 	}
 }
 
-// Twelve jobs are being retried, and five others of their kind sleep. Only the twelve must run early.
+// Twelve flows are being retried, and five others of their kind sleep. Only the twelve must run early.
 func everyJobFails(t *testing.T, ann *shift) {
 	s := newService(t)
 	isDown := false
 	charged := 0
 	var welcomed sync.Map
-	trial := occurrence.Define[string]("trial", occurrence.JobOptions{Attempts: 25, Concurrency: 1, Backoff: func(int) time.Duration { return 2 * time.Hour }})
-	trial.Handle(s.worker, func(ctx context.Context, id string, job occurrence.Claimed) error {
-		if isDown {
-			return fmt.Errorf("welcome %s: the mail server is down", id)
+	trial := flow.Define[string, bool]("trial", flow.Options{Attempts: 25, Concurrency: 1, Backoff: func(int) time.Duration { return 2 * time.Hour }})
+	trial.Handle(s.worker, func(f *flow.Run, id string) (bool, error) {
+		_, err := flow.Step(f, "welcome", func(context.Context, string) (bool, error) {
+			if isDown {
+				return false, fmt.Errorf("welcome %s: the mail server is down", id)
+			}
+			welcomed.Store(id, true)
+			return true, nil
+		})
+		if err != nil {
+			return false, err
 		}
-		welcomed.Store(id, true)
-		if err := occurrence.Sleep(ctx, s.db, job, "free-period", 14*24*time.Hour); err != nil {
-			return err
+		if err := flow.Sleep(f, "free-period", 14*24*time.Hour); err != nil {
+			return false, err
 		}
 		charged++
-		return nil
+		return true, nil
 	})
-	s.record(trial, numbered("earlier-", 5)...)
+	start := func(ids []string) {
+		for _, id := range ids {
+			_, err := trial.Start(t.Context(), s.db, id, &occurrence.RecordOptions{ID: id})
+			require.NoError(t, err)
+		}
+	}
+	start(numbered("earlier-", 5))
 	s.work()
 	isDown = true
-	s.record(trial, numbered("today-", 12)...)
+	start(numbered("today-", 12))
 	s.work()
 	s.Advance(time.Second)
 	isDown = false

@@ -1,7 +1,6 @@
 package differential
 
 import (
-	"context"
 	"testing"
 	"time"
 
@@ -28,9 +27,10 @@ func TestReasonsAgreeOnLostLeases(t *testing.T) {
 		}
 		_, err = c.db.FailOccurrence(t.Context(), occurrence.FailOccurrence{Scope: shop, Lease: claim(time.Minute).Lease, Error: "down"})
 		require.NoError(t, err)
-		_, err = occurrence.Step(t.Context(), c.db, claim(time.Minute), "load", func(context.Context, string) (int, error) { return 1, nil })
+		_, err = c.db.ReleaseOccurrence(t.Context(), occurrence.ReleaseOccurrence{Scope: shop, Lease: claim(time.Minute).Lease, Delay: time.Minute})
 		require.NoError(t, err)
 
+		claim(time.Minute)
 		claim(time.Minute)
 		assert.Equal(t, [][]string{{"0"}}, countFailing(), "it has recovered from its error, and lost one lease")
 		clock.advance(40 * time.Minute)

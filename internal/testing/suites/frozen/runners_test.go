@@ -130,14 +130,6 @@ var runners = []operation{
 			})
 		}, s.jobs(occurrence.Completed)))
 	}),
-	newRunner("occurrence.StepTx", func(s *scene) work {
-		s.recordJob()
-		return s.booked(runJobs(func(w *occurrence.Worker, db *store.Database) {
-			mail.Handle(w, func(ctx context.Context, _ int, job occurrence.Claimed) error {
-				return errorOf(occurrence.StepTx(ctx, db, job, "book", bookOne))
-			})
-		}, s.jobs(occurrence.Completed)))
-	}),
 	newRunner("flow.Step", func(s *scene) work {
 		return s.runFlow(func(f *flow.Run, _ *store.Database) (int, error) {
 			return flow.Step(f, "mail", func(context.Context, string) (int, error) { return 1, nil })

@@ -99,13 +99,15 @@ func TestIdempotentRequests(t *testing.T) {
 	assert.Equal(t, []string{"book"}, db.orders(t))
 }
 
-func TestScheduledJobsWithTransactionsAndSteps(t *testing.T) {
+func TestScheduledJobsWithTransactions(t *testing.T) {
 	test := newDatabase(t)
 	db := test.Open()
 	worker := newWorker(db)
 	report := occurrence.Define[string]("report", occurrence.JobOptions{})
 	report.Handle(worker, func(ctx context.Context, id string, job occurrence.Claimed) error {
-		_, err := occurrence.StepTx(ctx, db, job, "insert", func(ctx context.Context, tx *Tx) (bool, error) { return true, tx.insert(ctx, id) })
+		_, err := once.Do(ctx, db, job.OnceMessage("insert"), func(ctx context.Context, tx *Tx) (bool, error) {
+			return true, tx.insert(ctx, id)
+		})
 		if err == nil && job.Attempt == 1 {
 			return errOwn
 		}

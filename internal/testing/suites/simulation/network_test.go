@@ -308,9 +308,6 @@ func (t *transaction) Write(ctx context.Context, writes ...driver.Write) error {
 		if t.fault == forgetsStreams && areWorkers(w.Table, w.Rows) && w.Kind == driver.Put {
 			writes[i].Rows = driver.Rows{}
 		}
-		if losesWriteOfFlow(t.fault, w) {
-			writes[i].Rows = driver.Rows{}
-		}
 		t.wroteJobs = t.wroteJobs || w.Table.Name == "occurrences" && w.Len() > 0
 		if lostTables[t.fault] == w.Table.Name || t.fault == losesMoves && w.Kind == driver.Update && w.Len() > 0 && w.Values[0].(int64)%2 == 0 {
 			writes[i].Rows = driver.Rows{}

@@ -67,8 +67,6 @@ const (
 	forgetsJobs        fault = "the ids of jobs are not written"
 	reordersMessages   fault = "messages are claimed backwards"
 	forgetsKeys        fault = "unique keys are not written"
-	losesSteps         fault = "the results of steps are not written"
-	forgetsCalls       fault = "a call that has begun is forgotten"
 	forgetsTokens      fault = "the tokens of a rate limit are not taken"
 	forgetsStreams     fault = "the new stream of a worker is not written"
 	forgetsWorkers     fault = "the row of a worker is not found"
@@ -97,8 +95,6 @@ var faults = map[fault]uint64{
 	forgetsJobs:        1,
 	forgetsKeys:        1,
 	forgetsTokens:      1,
-	losesSteps:         5,
-	forgetsCalls:       5,
 	reordersMessages:   28,
 	forgetsStreams:     19,
 	forgetsWorkers:     123,
@@ -199,7 +195,6 @@ func (w *world) mostSteps() int64 {
 type world struct {
 	service
 	index   *searchIndex
-	flows   flowBooks
 	outbox  *outbox
 	remotes []*remoteWorker
 	time    jumpingClock
@@ -266,9 +261,6 @@ func simulate(t *testing.T, seed uint64, f fault, show func(string)) (wrong stri
 			}
 		}
 		w.prepare(t)
-		if w.hasFlows() {
-			w.recordCheckouts(t.Context())
-		}
 		if w.hasRemoteWorkers() {
 			w.recordRemoteJobs(t.Context())
 		}
@@ -379,9 +371,6 @@ func (w *world) live(ctx context.Context, number int) {
 	}
 	if w.hasTypedJobs() {
 		w.runTypedJobs(ctx, &wg, &process{Store: db, name: name, network: n}, number)
-	}
-	if w.hasFlows() {
-		w.runFlows(ctx, &wg, &process{Store: db, name: name, network: n}, number)
 	}
 	if w.hasOutbox() {
 		w.runOutbox(ctx, &wg, &process{Store: db, name: name, network: n}, number)
@@ -643,11 +632,6 @@ func (w *world) unfinished(ctx context.Context) string {
 	}
 	if w.hasTypedJobs() {
 		if unfinished := w.unfinishedTypedJobs(ctx); unfinished != "" {
-			return unfinished
-		}
-	}
-	if w.hasFlows() {
-		if unfinished := w.unfinishedFlows(ctx); unfinished != "" {
 			return unfinished
 		}
 	}

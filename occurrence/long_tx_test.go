@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
@@ -51,28 +52,36 @@ func (s *slowSnapshots) InTx(ctx context.Context, body func(context.Context, *me
 }
 
 func TestLongTransactionDoesNotLoseToEachRenewal(t *testing.T) {
-	job := occurrence.Define[int]("slow", occurrence.JobOptions{Timeout: time.Hour})
-	for name, handle := range map[string]func(*occurrence.Worker, *slowSnapshots){
-		"StepTx": func(w *occurrence.Worker, db *slowSnapshots) {
-			job.Handle(w, func(ctx context.Context, _ int, claimed occurrence.Claimed) error {
-				_, err := occurrence.StepTx(ctx, db, claimed, "slow", func(context.Context, *memory.Tx) (int, error) { return 1, nil })
-				before := db.renewals.Load()
-				time.Sleep(occurrence.DefaultLease)
-				assert.Greater(t, db.renewals.Load(), before, "renewals go on afterwards")
-				return err
+	for name, begin := range map[string]func(*testing.T, *occurrence.Worker, *slowSnapshots) error{
+		"flow.Tx": func(t *testing.T, w *occurrence.Worker, db *slowSnapshots) error {
+			slow := flow.Define[int, int]("slow", flow.Options{})
+			slow.Handle(w, func(f *flow.Run, _ int) (int, error) {
+				book := func(context.Context, *memory.Tx) (int, error) { return 1, nil }
+				if _, err := flow.Tx(f, db, "slow", book, flow.Timeout(time.Hour)); err != nil {
+					return 0, err
+				}
+				return flow.Step(f, "later", func(context.Context, string) (int, error) {
+					before := db.renewals.Load()
+					time.Sleep(occurrence.DefaultLease)
+					assert.Greater(t, db.renewals.Load(), before, "renewals go on afterwards")
+					return 1, nil
+				}, flow.Timeout(time.Hour))
 			})
+			_, err := slow.Start(t.Context(), db, 1, nil)
+			return err
 		},
-		"HandleTx": func(w *occurrence.Worker, db *slowSnapshots) {
-			occurrence.HandleTx(job, w, db, func(context.Context, *memory.Tx, int, occurrence.Claimed) error { return nil })
+		"HandleTx": func(t *testing.T, w *occurrence.Worker, db *slowSnapshots) error {
+			slow := occurrence.Define[int]("slow", occurrence.JobOptions{Timeout: time.Hour})
+			occurrence.HandleTx(slow, w, db, func(context.Context, *memory.Tx, int, occurrence.Claimed) error { return nil })
+			_, err := slow.Record(t.Context(), db, 1, nil)
+			return err
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				db := &slowSnapshots{Store: memory.New()}
-				_, err := job.Record(t.Context(), db, 1, nil)
-				require.NoError(t, err)
 				w := occurrence.NewWorker(db, countersign.DefaultScope(), quietWorker)
-				handle(w, db)
+				require.NoError(t, begin(t, w, db))
 				assert.Len(t, countersigntest.Work(t, w).Done, 1)
 			})
 		})
