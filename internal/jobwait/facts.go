@@ -40,9 +40,8 @@ func (f Facts) Wait() Wait {
 func (w Wait) OutlastsDueTime() bool { return w == InDoubt || w == Children }
 
 // YieldDelay is the delay of an uncounted release that only puts its job behind the due ones, and leaves it failing if
-// it was. It stands for [Setback].Yields where that mark can't travel. A new field of the request would be lost on
-// released servers and adapters, whereas these requeue every job that has a delay. A handler's snooze is at least a
-// millisecond, so it never has this value.
+// it was. It stands for [Setback].Yields on the way to a server. A handler's snooze is at least a millisecond, so it
+// never has this value.
 const YieldDelay = time.Microsecond
 
 // A Setback says why a job is released, if not because its handler has asked for that.

@@ -1,24 +1,24 @@
 package port
 
 import (
+	"bytes"
+	"encoding/gob"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
-func TestFlagIsCopiedButNotCompared(t *testing.T) {
+func TestFlagDoesNotReachAnotherProcess(t *testing.T) {
 	type request struct {
 		ID   string
 		Flag Flag
 	}
-	plain, flagged := request{ID: "1"}, request{ID: "1", Flag: FlagIf(true)}
-	assert.False(t, plain.Flag.IsSet())
-	assert.False(t, FlagIf(false).IsSet())
-
-	boxed := make(chan any, 1)
-	boxed <- flagged
-	assert.True(t, (<-boxed).(request).Flag.IsSet())
-
-	assert.Equal(t, plain, flagged)
-	assert.True(t, map[request]bool{plain: true}[flagged])
+	sent := request{"1", FlagIf(true)}
+	require.True(t, sent.Flag.IsSet())
+	var wire bytes.Buffer
+	require.NoError(t, gob.NewEncoder(&wire).Encode(sent))
+	var received request
+	require.NoError(t, gob.NewDecoder(&wire).Decode(&received))
+	assert.Equal(t, request{ID: "1"}, received)
 }

@@ -2,6 +2,7 @@ package rules
 
 import (
 	"cmp"
+	"math"
 	"time"
 
 	"github.com/countersign/countersign/internal/clockjump"
@@ -153,8 +154,36 @@ func DecideProgress(i Item) (Decision, error) {
 	return written(i)
 }
 
-// DecideRelease decides about an occurrence that was not tried, or too early.
+// DecideRelease decides about an occurrence that was not tried, or too early, or whose worker has had a setback.
 func DecideRelease(i Item, r occurrence.ReleaseOccurrence, limit int, now time.Time) (Decision, error) {
+	setback := r.Setback
+	r.Uncounted = r.Uncounted || setback.IsOutage
+	if setback.Yields {
+		r.Delay = 0
+	}
+	d, err := decideWait(i, r, limit, now)
+	if err != nil || d.Item.Failed { // it was postponed too often, which is a failure of its own
+		return d, err
+	}
+	d.Item.IsRequeued = d.Item.IsRequeued || setback.Yields
+	if setback.Wait == jobwait.InDoubt {
+		d.Item.WaitReason = string(jobwait.InDoubt)
+		d.Item.LastError = cmp.Or(repeat.ErrorText(setback.Error, occurrence.MaxErrorBytes), d.Item.LastError)
+	}
+	if setback.Wait != jobwait.Retrying {
+		return d, nil
+	}
+	failed, err := DecideFail(i, occurrence.FailOccurrence{Lease: r.Lease, Error: setback.Error}, math.MaxInt, now)
+	failed.Item.Attempt = d.Item.Attempt
+	failed.Item.Postponed = d.Item.Postponed
+	failed.Item.DueAt = d.Item.DueAt
+	failed.Item.IsRequeued = d.Item.IsRequeued
+	d.Item = failed.Item
+	return d, err
+}
+
+// decideWait is [DecideRelease] without the setback.
+func decideWait(i Item, r occurrence.ReleaseOccurrence, limit int, now time.Time) (Decision, error) {
 	if !i.holds(r.Lease) {
 		return i.giveBack(r.Lease)
 	}

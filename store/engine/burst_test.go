@@ -2,7 +2,6 @@ package engine_test
 
 import (
 	"context"
-	"fmt"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -38,18 +37,23 @@ func TestRequestsOfABurstShareACommit(t *testing.T) {
 				counter := &transactionCounter{Driver: engine.DriverOf(memory.New().Store)}
 				db := engine.New(counter, engine.Options{BusyTimeout: time.Minute})
 				job := occurrence.Define[int]("job", occurrence.JobOptions{})
-				_, err := job.Record(t.Context(), db, -1, nil) // registers the kind
+				_, err := job.RecordAll(t.Context(), db, make([]int, requests), nil)
 				require.NoError(t, err)
+				claimed, err := db.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{
+					Worker: "w", Max: requests, Definitions: map[string]occurrence.Definition{"job": {LiveLeases: requests}},
+				})
+				require.NoError(t, err)
+				require.Len(t, claimed, requests)
 				counter.transactions.Store(0)
 
-				ctx := runner.WithBurst(t.Context(), announced)
+				burst := runner.NewBurst(announced)
 				var running sync.WaitGroup
 				for i := range requests {
 					running.Go(func() {
 						for range 20 * i {
 							runtime.Gosched()
 						}
-						_, err := job.Record(ctx, db, i, &occurrence.RecordOptions{ID: fmt.Sprint(i)})
+						_, err := db.CompleteOccurrence(t.Context(), occurrence.CompleteOccurrence{Lease: claimed[i].Lease, Burst: burst})
 						assert.NoError(t, err)
 					})
 				}

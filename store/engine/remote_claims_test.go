@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/timer"
@@ -134,7 +134,8 @@ func (p *longPoll) ids() (ids []string) {
 }
 
 func (s remoteShop) claimRemotely(ctx context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
-	return s.ClaimOccurrences(facade.ForRemoteWorker(ctx, 3<<20, nil), req)
+	req.Remote = &jobhost.RemoteClaim{MaxBytes: jobhost.RemoteClaimBytes}
+	return s.ClaimOccurrences(ctx, req)
 }
 
 // start returns when the claim waits, or has ended.
@@ -537,16 +538,17 @@ func TestARemoteWorkerStopsDrainingForAJobThatItCannotGet(t *testing.T) {
 func TestAnOrdinaryRemoteClaimTakesNoMoreRoundTrips(t *testing.T) {
 	inRemoteShop(t, func(s remoteShop) {
 		s.record(tenant(0), jobs(100, occurrence.Record{Trigger: "a"}))
-		costOf := func(ctx context.Context) int64 {
+		costOf := func(remote *jobhost.RemoteClaim) int64 {
 			before := s.counts.statements.Load()
-			claimed, err := s.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: tenant(0), Worker: "w", Max: 32, Wait: time.Minute})
+			req := occurrence.ClaimOccurrences{Scope: tenant(0), Worker: "w", Max: 32, Wait: time.Minute, Remote: remote}
+			claimed, err := s.ClaimOccurrences(s.Context(), req)
 			require.NoError(s, err)
 			require.Len(s, claimed, 32)
 			return s.counts.statements.Load() - before
 		}
-		remote := facade.ForRemoteWorker(s.Context(), 3<<20, nil)
+		remote := &jobhost.RemoteClaim{MaxBytes: jobhost.RemoteClaimBytes}
 		costOf(remote) // fills the caches
-		assert.Equal(s, costOf(s.Context()), costOf(remote))
+		assert.Equal(s, costOf(nil), costOf(remote))
 	})
 }
 
@@ -558,10 +560,11 @@ func TestARemoteClaimReadsFewMorePayloadsThanItLeases(t *testing.T) {
 			large[i].Payload = []byte(`"` + strings.Repeat("x", size) + `"`)
 		}
 		s.record(tenant(0), large)
-		ctx := facade.ForRemoteWorker(s.Context(), 7*size/2, nil)
+		req := occurrence.ClaimOccurrences{Scope: tenant(0), Worker: "w", Max: occurrence.MaxClaims}
+		req.Remote = &jobhost.RemoteClaim{MaxBytes: 7 * size / 2}
 		for range 2 {
 			before := s.counts.bytes.Load()
-			claimed, err := s.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: tenant(0), Worker: "w", Max: occurrence.MaxClaims})
+			claimed, err := s.ClaimOccurrences(s.Context(), req)
 			require.NoError(s, err)
 			assert.Len(s, claimed, 3)
 			assert.Less(s, s.counts.bytes.Load()-before, int64(5*size))

@@ -4,7 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
@@ -18,10 +17,10 @@ func TestClaimCountsTheFreeSlotsAgain(t *testing.T) {
 	s.fill(tenant(0), 1, 100, occurrence.Record{})
 	s = s.processes(1, engine.Options{Remote: true})()
 	link := jobhost.NewLink(func(jobhost.Cancellations) {})
-	ctx := port.Mark(t.Context(), func(m *port.Marks) { m.Link = link })
 	claim := func(free func() int) int {
 		link.SetSlots(jobhost.Slots{Total: 32, Free: free})
-		claimed, err := s.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: wholeShop, Worker: "w", Max: 2, Wait: time.Minute})
+		req := occurrence.ClaimOccurrences{Scope: wholeShop, Worker: "w", Max: 2, Wait: time.Minute, Link: link}
+		claimed, err := s.ClaimOccurrences(t.Context(), req)
 		require.NoError(t, err)
 		return len(claimed)
 	}

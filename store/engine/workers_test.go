@@ -191,11 +191,11 @@ func TestOtherProcessesLearnThatARemoteLeaseHasEnded(t *testing.T) {
 	claimed := s.claim(tenant(1), 3)
 	meter := &noticeMeter{Driver: s.meter}
 	s = s.on(meter)
-	remote := facade.WithoutFlows(t.Context())
+	claimed[1].WithoutFlows = port.FlagIf(true)
 
 	_, err := s.CompleteOccurrence(t.Context(), occurrence.CompleteOccurrence{Scope: tenant(1), Lease: claimed[0].Lease})
 	require.NoError(t, err)
-	_, err = s.RenewLease(remote, occurrence.RenewLease{Scope: tenant(1), Lease: claimed[1].Lease})
+	_, err = s.RenewLease(t.Context(), occurrence.RenewLease{Scope: tenant(1), Lease: claimed[1].Lease})
 	require.NoError(t, err)
 	idle := attendances(1)[0]
 	require.NoError(t, s.workers().Attend(t.Context(), idle))
@@ -203,7 +203,7 @@ func TestOtherProcessesLearnThatARemoteLeaseHasEnded(t *testing.T) {
 	require.NoError(t, err)
 	assert.Zero(t, meter.notices)
 
-	_, err = s.CompleteOccurrence(remote, occurrence.CompleteOccurrence{Scope: tenant(1), Lease: claimed[1].Lease})
+	_, err = s.CompleteOccurrence(t.Context(), occurrence.CompleteOccurrence{Scope: tenant(1), Lease: claimed[1].Lease})
 	require.NoError(t, err)
 	assert.Equal(t, 1, meter.notices)
 

@@ -1,8 +1,7 @@
 // Package jobhost has what a worker and the store of its process tell each other outside of
 // requests: which jobs are running here, which of them were cancelled, which due jobs are left, and whom a pause would hold up.
 //
-// The worker marks its claims with a [Link]. So this works through every wrapper of
-// a store. A store that ignores the link loses only these services.
+// Each claim of the worker has its [Link]. A store that ignores the link loses only these services.
 package jobhost
 
 import (

@@ -2,6 +2,23 @@ package jobhost
 
 import "context"
 
+// A RemoteClaim has the terms of a claim that a server makes for a worker in another process. Such claims share their
+// polls while they wait, so the cost of idle workers does not grow with their number.
+type RemoteClaim struct {
+	// MaxBytes limits the size of the claimed jobs, but one is always leased. A job counts with its payload, its names,
+	// and an allowance for its other fields and its lease token.
+	MaxBytes int
+	// NoIsolation says that the worker's name does not stand for one process. Otherwise the jobs that may have killed a
+	// process are kept apart for that name, over all servers.
+	NoIsolation bool
+	// Process, unless it is empty, is that of the worker's attendance. After port.Workers.StopClaims, or without a stream
+	// of that process in the worker's row, the claim ends with port.ErrUnattended instead of taking a job.
+	Process string
+}
+
+// RemoteClaimBytes is the MaxBytes of a server's claims.
+const RemoteClaimBytes = 3 << 20
+
 // A Handler is a worker's attempt at a job. Its methods don't block, and can be called before the user's function has begun.
 type Handler interface {
 	// Cancel stops the handler, because its job was cancelled.

@@ -13,9 +13,9 @@ import (
 
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
@@ -170,26 +170,26 @@ func fewestTrips(rounds, enough int, measure func() int) int {
 }
 
 // inOneBatch makes the requests 0 to n, so that all but the first share a group commit. The first request waits in its
-// first round trip until the others are about to be queued behind it.
-func (c *tripCounter) inOneBatch(t *testing.T, n int, request func(ctx context.Context, i int) error) {
+// first round trip until the others are queued behind it.
+func (p *process) inOneBatch(t *testing.T, n int, request func(ctx context.Context, i int) error) {
 	var running sync.WaitGroup
 	defer running.Wait()
-	burst := runner.WithBurst(t.Context(), n)
+	db := port.Of(p.Database).Engine().(engine.Store)
 	hasQueued := make(chan struct{})
 	var ended atomic.Int64 // a request that is refused at once is never queued
 	queueOthers := func() {
 		defer close(hasQueued)
 		for i := 1; i <= n; i++ {
 			running.Go(func() {
-				assert.NoError(t, request(burst, i))
+				assert.NoError(t, request(t.Context(), i))
 				ended.Add(1)
 			})
 		}
-		for port.MarksOf(burst).Burst.Load() > ended.Load() {
+		for engine.Waiting(db)+int(ended.Load()) < n {
 			runtime.Gosched()
 		}
 	}
-	c.nextTrip.Store(&queueOthers)
+	p.nextTrip.Store(&queueOthers)
 	require.NoError(t, request(t.Context(), 0))
 	<-hasQueued
 }

@@ -7,27 +7,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"reflect"
 	"strings"
 	"testing"
 
-	"github.com/countersign/countersign/internal/port"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-func TestEveryMarkIsExplained(t *testing.T) {
-	t.Chdir(root)
-	text, err := os.ReadFile("internal/port/marks.go")
-	require.NoError(t, err)
-	for mark := range reflect.TypeFor[port.Marks]().Fields() {
-		if mark.IsExported() {
-			assert.Contains(t, string(text), "\t// "+mark.Name+" ")
-		}
-	}
-}
-
-// The engine gets its arguments as arguments or as marks, and is wired up by its constructors.
+// The engine gets its arguments as parameters or as fields of requests, and is wired up by its constructors.
 func TestLibraryHasNoSideDoors(t *testing.T) {
 	t.Chdir(root)
 	err := filepath.WalkDir(".", func(path string, entry fs.DirEntry, err error) error {
@@ -43,7 +30,7 @@ func TestLibraryHasNoSideDoors(t *testing.T) {
 		source, err := os.ReadFile(path)
 		require.NoError(t, err)
 		if strings.HasPrefix(path, "store/engine/") {
-			assert.NotRegexp(t, `ctx\.Value\(`, string(source), "%s must use port.Marks", path)
+			assert.NotRegexp(t, `ctx\.Value\(`, string(source), "%s must take that value from its request", path)
 		}
 		file, err := parser.ParseFile(token.NewFileSet(), path, source, parser.SkipObjectResolution|parser.ParseComments)
 		require.NoError(t, err)

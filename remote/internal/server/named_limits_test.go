@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -302,7 +302,7 @@ func TestLimitKeysCountForTheSizeOfAResponse(t *testing.T) {
 		}
 		res, body := serve(t, db).admin(overJSON).post("ClaimOccurrences", `{"worker": "w", "max": 150, "definitions": {"mail": {"concurrency": 150}}}`)
 		require.Equal(t, 200, res.StatusCode)
-		assert.InDelta(t, port.RemoteClaimBytes-100_000, len(body), 100_000)
+		assert.InDelta(t, jobhost.RemoteClaimBytes-100_000, len(body), 100_000)
 	})
 }
 

@@ -1,7 +1,12 @@
 package group
 
+import "github.com/countersign/countersign/internal/runner"
+
 // A Ticket is the state of a request in a [Queue]. The request first waits, and is then either withdrawn or taken.
 type Ticket struct {
+	// Burst has the requests that began together with this one. As the leader, it waits for them. It can be nil.
+	Burst *runner.Burst
+
 	// isTaken says that a batch has the request, so that it can't be withdrawn. It is never reset. Queue.mu guards it.
 	isTaken bool
 	// done is closed when the verdict is final. It stays open if the request's own caller withdraws it.

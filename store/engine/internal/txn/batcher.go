@@ -59,7 +59,7 @@ import (
 //
 // Waiting a fixed time for a batch to fill would delay a lone caller. Not waiting at all halves the batches of busy callers. So the
 // leader waits only for as many callers as there were before, and only briefly: see gather in package group. A caller that
-// knows how many requests it sends at once can say so with [runner.WithBurst].
+// knows how many requests it sends at once can say so with a [runner.Burst].
 type Batcher[R Request] struct {
 	db      driver.Driver
 	execute ExecuteFunc[R]
@@ -168,7 +168,6 @@ func (b *Batcher[R]) executeInBatch(ctx context.Context, r R) error {
 }
 
 func (b *Batcher[R]) executeInQueue(ctx context.Context, queue *group.Queue[R], r R) error {
-	runner.JoinBurst(ctx)
 	return queue.Do(ctx, r, b.busyTimeout, func(ctx context.Context, r R) { b.flush(ctx, queue, r) })
 }
 
@@ -189,7 +188,6 @@ func (b *Batcher[R]) queueFor(ctx context.Context) *group.Queue[R] {
 func (b *Batcher[R]) flush(ctx context.Context, queue *group.Queue[R], own R) {
 	var batch []R
 	var takenAt time.Time
-	runner.AwaitBurst(ctx)
 	if b.isRemote {
 		ctx = context.WithoutCancel(ctx) // the leader can return early, and the batch goes on for the others
 	}
