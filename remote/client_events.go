@@ -80,7 +80,7 @@ func (c *Client) ListReceipts(ctx context.Context, req receipt.ListReceipts) ([]
 	return call(ctx, c, req, wire.EncodeListReceipts, client.Store.ListReceipts, wire.DecodeReceipts)
 }
 
-// writeReceipt sends a request with a receipt, unless the server might ignore that.
+// writeReceipt sends a request with a receipt, if the server has advertised receipts.
 func writeReceipt[Message, Reply any](ctx context.Context, c *Client, ns countersign.Namespace, write client.Call[Message, Reply, receipt.Result]) (result receipt.Result, err error) {
 	ctx, end := c.beginAppend(ctx, ns)
 	defer func() { end(result.AlreadyRecorded, err) }()

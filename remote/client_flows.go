@@ -11,23 +11,15 @@ import (
 // flowRequests implements [flowstore.Requests]. Package flow gets it from [Client.ReadOccurrence], also through a user's wrapper.
 type flowRequests struct{ client *Client }
 
-// check is [Client.check], and also fails if the server is too old.
-func (f flowRequests) check(ctx context.Context, malformed error) error {
-	if err := f.client.check(ctx, malformed); err != nil {
-		return err
-	}
-	return f.client.conn.Require(ctx, client.Flows)
-}
-
 func (f flowRequests) Send(ctx context.Context, req flowstore.Send) (isDuplicate bool, err error) {
-	if err := f.check(ctx, req.Flow.Check()); err != nil {
+	if err := f.client.check(ctx, req.Flow.Check()); err != nil {
 		return false, err
 	}
 	return call(ctx, f.client, req, wire.EncodeSignalFlow, client.Store.SignalFlow, wire.DecodeSignalled)
 }
 
 func (f flowRequests) Cancel(ctx context.Context, req flowstore.Cancel) error {
-	if err := f.check(ctx, req.Check()); err != nil {
+	if err := f.client.check(ctx, req.Check()); err != nil {
 		return err
 	}
 	_, err := call(ctx, f.client, req, wire.EncodeCancelFlow, client.Store.CancelFlow, wire.DecodeCancelledFlow)
@@ -35,21 +27,21 @@ func (f flowRequests) Cancel(ctx context.Context, req flowstore.Cancel) error {
 }
 
 func (f flowRequests) ReadStatus(ctx context.Context, flow flowstore.Ref) (*flowstore.Status, error) {
-	if err := f.check(ctx, flow.Check()); err != nil {
+	if err := f.client.check(ctx, flow.Check()); err != nil {
 		return nil, err
 	}
 	return call(ctx, f.client, flow, wire.EncodeGetFlowStatus, client.Store.GetFlowStatus, wire.DecodeFlowStatus)
 }
 
 func (f flowRequests) ReadEnd(ctx context.Context, flow flowstore.Ref) (*flowstore.End, error) {
-	if err := f.check(ctx, flow.Check()); err != nil {
+	if err := f.client.check(ctx, flow.Check()); err != nil {
 		return nil, err
 	}
 	return f.client.conn.ReadFlowEnd(ctx, flow, 0)
 }
 
 func (f flowRequests) AwaitEnd(ctx context.Context, flow flowstore.Ref) (flowstore.End, error) {
-	if err := f.check(ctx, flow.Check()); err != nil {
+	if err := f.client.check(ctx, flow.Check()); err != nil {
 		return flowstore.End{}, err
 	}
 	return f.client.conn.AwaitFlowEnd(ctx, flow)

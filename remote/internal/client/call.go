@@ -19,16 +19,13 @@ import (
 
 // The capabilities that a server can advertise.
 const (
-	Occurrences        = "occurrences"
-	Operations         = "operations"
-	Attendance         = "attendance"
-	Recovery           = "recovery"
-	AttendedClaims     = "attended-claims"
-	Events             = "events"
-	EffectReceipts     = "effect-receipts"
-	Limits             = "limits"
-	LimitConfiguration = "limit-configuration"
-	Flows              = "flows"
+	Occurrences    = "occurrences"
+	Operations     = "operations"
+	Attendance     = "attendance"
+	Events         = "events"
+	EffectReceipts = "effect-receipts"
+	Limits         = "limits"
+	Flows          = "flows"
 )
 
 // A Call is one request that its caller can abandon at any time.
@@ -113,6 +110,9 @@ func (c *Conn) explain(ctx context.Context, e *exchange, req any, err error) err
 	if wire.IsAnswer(decoded) {
 		c.hasAnswered.Store(true)
 		noteIfBusy(ctx, decoded)
+		if field, ok := wire.UnknownField(decoded); ok { // a consumer would reject a malformed message for good
+			return &store.UnsupportedError{Capability: field + " at this server: upgrade the servers before the clients"}
+		}
 		if c.isPassingRefusal(e, req, decoded) {
 			return &store.UnavailableError{Reason: "a server at " + c.address + " has stopped accepting the worker's token", Err: decoded}
 		}

@@ -2,20 +2,18 @@ package client_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
-
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/remote"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 var (
@@ -183,13 +181,5 @@ func TestWaitForAFlowEndsWithItsContextItsNetworkOrItsClient(t *testing.T) {
 		ended = w.waitFor(t.Context(), ref)
 		require.NoError(t, w.client.Close())
 		assert.ErrorIs(t, <-ended, countersign.ErrClosed)
-	})
-}
-
-func TestOlderServerIsNotAskedAboutFlows(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
-		older := w.serveWithoutCapabilities()
-		assert.ErrorIs(t, added.Send(t.Context(), w.client, tally.Ref("1"), 1), errors.ErrUnsupported)
-		assert.Equal(t, []string{"ReadCapabilities"}, older.seen())
 	})
 }

@@ -71,7 +71,7 @@ func rollingRestartBehindHAProxy(r *trial) {
 	r.finish("long", 1)
 }
 
-// abandonedClaim makes a claim as an older worker does, whose only way to end it is to disconnect.
+// abandonedClaim makes a claim as a worker without Attend does, whose only way to end it is to disconnect.
 func abandonedClaim(r *trial) {
 	url := behindHAProxy(r)
 	r.startWorker(plan{URL: url, Concurrency: 1})

@@ -30,7 +30,7 @@ func endpoint(concurrency int32) *pb.LimitDefinition {
 	return &pb.LimitDefinition{Name: "endpoint", Concurrency: concurrency, PerKey: true}
 }
 
-// claimOf returns a claim that says nothing about named limits, as that of an older client. Only these can hold it back.
+// claimOf returns a claim that says nothing about named limits. Only these can hold it back.
 func claimOf(scope countersign.Scope, worker string) *pb.ClaimOccurrencesRequest {
 	return &pb.ClaimOccurrencesRequest{
 		Scope: wire.EncodeScope(scope), Worker: worker, Max: 1_000, Lease: durationpb.New(10 * time.Minute),

@@ -23,7 +23,7 @@ import (
 const MaxRequestBytes = 32 << 20
 
 // ClientCodecs returns the binary codec and that for JSON. They ignore unknown fields, and don't send fields that have their default
-// value, which an older server might not know. JSON that is not from a server is an error: see [clientJSONCodec].
+// value. JSON that is not from a server is an error: see [clientJSONCodec].
 func ClientCodecs() []connect.Codec {
 	return []connect.Codec{
 		&connectproto.BinaryCodec{UnmarshalOptions: proto.UnmarshalOptions{DiscardUnknown: true}},

@@ -59,8 +59,11 @@ func unknownField(message protoreflect.MessageDescriptor, field string) error {
 // reasonUnknownField must stay as it is, because clients recognise it.
 const reasonUnknownField = "is unknown to this server: correct it, leave it out, or upgrade the server"
 
-// IsUnknownField reports whether a server has refused a request because it is too old for one of its fields.
-func IsUnknownField(err error) bool {
+// UnknownField returns the field for which a server has refused a request, because it does not know it.
+func UnknownField(err error) (field string, ok bool) {
 	malformed, ok := errors.AsType[*countersign.MalformedError](err)
-	return ok && malformed.Reason == reasonUnknownField
+	if !ok || malformed.Reason != reasonUnknownField {
+		return "", false
+	}
+	return malformed.Field, true
 }

@@ -312,6 +312,6 @@ def test_the_last_attempt_is_never_guessed() -> None:
     assert (job_of(2).is_last_attempt, job_of(3).is_last_attempt) == (True, False)
     assert countersign.testing.make_job(is_last_attempt=True).is_last_attempt
     assert "attempt=3" in repr(job_of(0))
-    with pytest.raises(countersign.RefusedError, match="upgrade") as refusal:
+    with pytest.raises(countersign.RefusedError, match="built-in backend") as refusal:
         _ = job_of(0).is_last_attempt
     assert refusal.value.type == "unsupported"

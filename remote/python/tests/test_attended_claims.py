@@ -3,13 +3,10 @@
 import threading
 from pathlib import Path
 
-import pytest
 from support import HANG, TOKEN, Proxy, Server, eventually, serve, working
 
 from countersign import Worker
 from countersign.v1 import store_pb as pb
-
-UNKNOWN_FIELD = b"\xf8\x07\x01"  # number 127, for which this server refuses a request as an older one does
 
 
 def test_the_claim_of_a_stopped_worker_takes_no_job(server: Server, proxy: Proxy, kind: str, tmp_path: Path) -> None:
@@ -33,8 +30,7 @@ def test_the_claim_of_a_stopped_worker_takes_no_job(server: Server, proxy: Proxy
         assert server.job(kind, "a").epoch == 0
 
 
-@pytest.mark.parametrize("is_older", [True, False], ids=["older server", "lost row"])
-def test_a_worker_goes_on_if_its_mark_is_turned_down(server: Server, proxy: Proxy, kind: str, is_older: bool) -> None:
+def test_a_worker_goes_on_if_its_row_is_lost(server: Server, proxy: Proxy, kind: str) -> None:
     marks: list[bool] = []
     stops: list[bool] = []
     is_idle = threading.Event()
@@ -42,13 +38,12 @@ def test_a_worker_goes_on_if_its_mark_is_turned_down(server: Server, proxy: Prox
     def rewrite(method: str, body: bytes) -> bytes:
         if method == "ListLeases":
             stops.append(bool(pb.ListLeasesRequest.from_binary(body).stopped_process))
-            return body + UNKNOWN_FIELD if is_older and stops[-1] else body
         if method != "ClaimOccurrences":
             return body
         marks.append(bool(pb.ClaimOccurrencesRequest.from_binary(body).process))
         if marks.count(False) > 1:
             is_idle.set()
-        fault = UNKNOWN_FIELD if is_older else pb.ClaimOccurrencesRequest(process="another").to_binary()
+        fault = pb.ClaimOccurrencesRequest(process="another").to_binary()
         return body + fault if marks[-1] else body
 
     proxy.rewrite = rewrite
@@ -60,4 +55,4 @@ def test_a_worker_goes_on_if_its_mark_is_turned_down(server: Server, proxy: Prox
         assert server.ended(kind, "a").state == "completed"
         assert is_idle.wait(HANG)
     assert marks[0]
-    assert stops[-2:] == [True, False] if is_older else stops[-1]
+    assert stops[-1]

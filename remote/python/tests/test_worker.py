@@ -145,17 +145,13 @@ def test_never_and_not_yet(server: Server, worker: Worker, kind: str) -> None:
     assert later.due_at and later.due_at.to_seconds() > time.time() + 3000
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_discard_and_snooze(server: Server, proxy: Proxy, kind: str, caplog: pytest.LogCaptureFixture, is_older: bool) -> None:
+def test_discard_and_snooze(server: Server, proxy: Proxy, kind: str, caplog: pytest.LogCaptureFixture) -> None:
     uncounted: list[bool] = []
 
     def rewrite(method: str, body: bytes) -> bytes:
-        """Adds the field 127 to a request with a new field, so the server refuses it as an older one does."""
-        is_new = method == "FailOccurrence" and pb.FailOccurrenceRequest.from_binary(body).discard
         if method == "ReleaseOccurrence":
-            is_new = pb.ReleaseOccurrenceRequest.from_binary(body).uncounted
-            uncounted.append(is_new)
-        return body + b"\xf8\x07\x01" if is_new and is_older else body
+            uncounted.append(pb.ReleaseOccurrenceRequest.from_binary(body).uncounted)
+        return body
 
     proxy.rewrite = rewrite
     worker = Worker(proxy.url, token=TOKEN, attend=False)
@@ -169,13 +165,12 @@ def test_discard_and_snooze(server: Server, proxy: Proxy, kind: str, caplog: pyt
     with working(worker):
         void = server.ended(kind, "void")
         later = server.job(kind, "later", lambda job: job.epoch and job.state == "waiting")
-    assert void.state == ("quarantined" if is_older else "cancelled")
+    assert void.state == "cancelled"
     assert "the order is void" in void.last_error
     assert (later.attempt, later.last_error) == (0, "")
     assert later.due_at and later.due_at.to_seconds() > time.time() + 3000
-    assert uncounted == ([True, False] if is_older else [True])
+    assert uncounted == [True]
     assert "has failed" not in caplog.text
-    assert ("could not be discarded" in caplog.text, "counts as a postponement" in caplog.text) == (is_older, is_older)
 
 
 def test_throttled_pauses_only_its_key(server: Server, worker: Worker, kind: str) -> None:

@@ -63,9 +63,6 @@ export function fromDetail(detail: Detail, options?: ErrorOptions): CountersignE
 
 export const malformed = (message: string) => new RefusedError(message, "malformed");
 
-/** Reports whether a request was refused as malformed, as an older server does for a field that it does not know. */
-export const isMalformed = (error: unknown) => error instanceof RefusedError && error.type === "malformed";
-
 /** Reports whether the same request may succeed later. */
 export const isTransient = (error: unknown) => error instanceof RetryableError || error instanceof UnknownOutcomeError;
 

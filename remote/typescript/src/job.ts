@@ -16,7 +16,7 @@ export interface Job<Payload = unknown> {
   /**
    * Whether the job is quarantined if this attempt fails, by the kind's stored `attempts` at the time of the claim. A
    * crash can end the last attempt before your code has reacted. Reading it throws a `RefusedError` of the type
-   * `unsupported` if the server is too old to tell. It is optional only for the jobs that your tests write by hand.
+   * `unsupported` if the server's own adapter does not tell. It is optional only for the jobs that your tests write.
    */
   readonly isLastAttempt?: boolean;
   readonly tenant: string;

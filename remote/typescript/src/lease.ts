@@ -1,4 +1,4 @@
-import { isMalformed, isTransient } from "./errors.js";
+import { isTransient } from "./errors.js";
 import type { Settings } from "./settings.js";
 import { Alarm, now, toDuration } from "./time.js";
 
@@ -55,11 +55,6 @@ export class Lease {
       if (this.#isKept) this.confirm(askedAt);
     } catch (error) {
       if (!this.#isKept) return;
-      if (overdue && isMalformed(error)) {
-        this.settings.log("warn", "an overdue job raises no alert, because the server is too old", { err: error });
-        this.#reportsOverdue = false;
-        return this.renew(signal);
-      }
       if (isTransient(error)) {
         this.#error = error;
         this.#renewal.set(now() + Math.min(leaseMs / 20, 1_000));

@@ -1,6 +1,6 @@
 import { setMaxListeners } from "node:events";
 import { repeat, type Reply } from "./connection.js";
-import { isMalformed, isTransient } from "./errors.js";
+import { isTransient } from "./errors.js";
 import type { Settings } from "./settings.js";
 import type { Task } from "./task.js";
 import { now } from "./time.js";
@@ -56,14 +56,9 @@ export class Recovery {
     });
   }
 
-  async #listLeases(signal: AbortSignal, stoppedProcess: string): Promise<Reply<"listLeases">> {
+  #listLeases(signal: AbortSignal, stoppedProcess: string): Promise<Reply<"listLeases">> {
     const { connection, scope, worker } = this.run.settings;
-    try {
-      return await connection.call("listLeases", { scope, worker, stoppedProcess }, { signal });
-    } catch (error) {
-      if (!stoppedProcess || !isMalformed(error)) throw error;
-      return this.#listLeases(signal, ""); // the server is too old for the announcement
-    }
+    return connection.call("listLeases", { scope, worker, stoppedProcess }, { signal });
   }
 }
 

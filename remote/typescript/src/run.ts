@@ -2,7 +2,7 @@ import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { Attendance } from "./attendance.js";
-import { CountersignError, isMalformed, isTransient, RefusedError, RetryableError, UnknownOutcomeError } from "./errors.js";
+import { CountersignError, isTransient, RefusedError, RetryableError, UnknownOutcomeError } from "./errors.js";
 import type { CancelledOccurrence } from "./gen/countersign/v1/store_pb.js";
 import { Recovery } from "./recovery.js";
 import { storeSchedules } from "./schedules.js";
@@ -113,11 +113,11 @@ export class Run {
 
   async #connect(): Promise<void> {
     const { connection, define, attend } = this.settings;
-    const { caller, rights, capabilities } = await connection.call("readCapabilities", {}, { signal: this.stopping });
+    const { caller, rights } = await connection.call("readCapabilities", {}, { signal: this.stopping });
     if (define && rights.includes("work") && !rights.includes("define")) {
       throw new RefusedError(`${caller} lacks the right define: grant it, or set define: false if another worker defines the kinds`, "denied");
     }
-    await storeSchedules(this.settings, capabilities, this.stopping);
+    await storeSchedules(this.settings, this.stopping);
     this.#isConnected = true;
     if (attend) void this.attendance.keep(this.#closing.signal);
     else this.attendance.termBeganAt = now();
@@ -138,12 +138,10 @@ export class Run {
     const sentAt = now();
     const reply = await connection.call("claimOccurrences", request, { signal, timeoutMs: waitMs + 5_000 }).catch((error: unknown) => {
       if (error instanceof UnknownOutcomeError) this.#recovery.noteLostClaim();
-      if (process && isMalformed(error)) return undefined;
       throw error;
     });
-    // The server is too old for the mark, or the store has lost the worker's row, as after a restore. Neither may stall
-    // a live worker.
-    if (!reply || reply.unattended) {
+    // The store has lost the worker's row, as after a restore, which must not stall a live worker.
+    if (reply.unattended) {
       this.#unmarkedUntil = now() + unmarkedMs;
       return;
     }

@@ -2,12 +2,11 @@ import { RefusedError } from "./errors.js";
 import type { Settings } from "./settings.js";
 
 /** Stores the schedules of a worker's job kinds, which the server ticks. It can be repeated after any error. */
-export async function storeSchedules(settings: Settings, capabilities: string[], signal: AbortSignal): Promise<void> {
+export async function storeSchedules(settings: Settings, signal: AbortSignal): Promise<void> {
   const { connection, kinds } = settings;
   const scope = { ...settings.scope, namespace: settings.scope.namespace || "default" };
   for (const [trigger, { schedule }] of kinds) {
     if (schedule === undefined) continue;
-    if (!capabilities.includes("schedules")) throw new RefusedError("the server can't store schedules: upgrade it", "unsupported");
     try {
       if (schedule === false) await connection.call("removeSchedule", { scope, trigger }, { signal });
       else await connection.call("setSchedule", { scope, trigger, cron: schedule }, { signal });

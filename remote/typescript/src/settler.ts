@@ -39,12 +39,12 @@ export class Settler {
     return this.#send("failOccurrence", { lease, error: describeError(error), never, ...delay });
   }
 
-  /** Cancels the job. An older server refuses that as malformed. */
+  /** Cancels the job. */
   discard(lease: string, reason: Discard): Promise<string> {
     return this.#send("failOccurrence", { lease, error: describeError(reason), never: true, discard: true });
   }
 
-  /** A postponement that never counts. An older server refuses it as malformed. */
+  /** A postponement that never counts. */
   snooze(lease: string, wish: Snooze): Promise<string> {
     return this.#send("releaseOccurrence", { lease, delay: toDuration(Math.max(wish.delayMs, 1)), uncounted: true });
   }

@@ -4,7 +4,7 @@ import { callAround } from "./around.js";
 import type { Attendance } from "./attendance.js";
 import { check, milliseconds } from "./check.js";
 import { runInJob } from "./context.js";
-import { isMalformed, RefusedError } from "./errors.js";
+import { RefusedError } from "./errors.js";
 import type { Claimed } from "./gen/countersign/v1/store_pb.js";
 import { Discard, type Job, Never, NotYet, Snooze, Throttled } from "./job.js";
 import type { Kind } from "./kind.js";
@@ -165,12 +165,8 @@ export class Task {
     if (outcome === "not begun" || this.#cause === "cancellation") return settler.release(lease); // which frees its order key
     if (outcome === "done") return settler.complete(lease);
     const { error, isHung } = outcome;
-    if (error instanceof Discard) {
-      return settler.discard(lease, error).catch(this.#fallBack("a job could not be discarded", () => settler.fail(lease, error, undefined)));
-    }
-    if (error instanceof Snooze) {
-      return settler.snooze(lease, error).catch(this.#fallBack("a snooze counts as a postponement", () => settler.postpone(lease, error)));
-    }
+    if (error instanceof Discard) return settler.discard(lease, error);
+    if (error instanceof Snooze) return settler.snooze(lease, error);
     if (error instanceof Throttled) this.#warnOfThrottle(error);
     if (error instanceof NotYet) return settler.postpone(lease, error);
     if (this.#cause === "stop" && !isHung && !(error instanceof Never)) return settler.release(lease);
@@ -184,15 +180,6 @@ export class Task {
     if (now() - (throttleLoggedAt.get(throttle.limit) ?? -Infinity) < throttleWarningIntervalMs) return;
     throttleLoggedAt.set(throttle.limit, now());
     this.#log("warn", "a limit is throttled", { limit: throttle.limit, error: describeError(throttle) });
-  }
-
-  /** Returns a handler for the refusal of a server that is too old for an outcome. The job must not stay claimed for that. */
-  #fallBack(warning: string, settle: () => Promise<string>): (err: unknown) => Promise<string> {
-    return (err) => {
-      if (!isMalformed(err)) throw err;
-      this.#log("warn", warning, { err });
-      return settle();
-    };
   }
 
   #retryDelayMs(): number | undefined {
@@ -223,9 +210,10 @@ function toJob(claimed: Claimed): Job {
   return Object.assign(job, { isLastAttempt: attempt - uncountedAttempts >= attemptLimit });
 }
 
-/** It is not enumerable, so a handler that only logs or copies its job still works with an older server. */
+/** It is not enumerable, so a handler that only logs or copies its job still works on a user's own adapter. */
 const unknownLastAttempt: PropertyDescriptor = {
   get() {
-    throw new RefusedError("the server does not say whether an attempt is the last: upgrade it to use job.isLastAttempt", "unsupported");
+    const message = "the server's store does not say whether an attempt is the last";
+    throw new RefusedError(`${message}: job.isLastAttempt needs a built-in backend`, "unsupported");
   },
 };

@@ -8,8 +8,6 @@ import { startWorker } from "./workers.mjs";
 
 const { url, client, read, reaches } = await startServer();
 
-/** The field 127, for which this server refuses a request as an older one does. */
-const unknownField = Buffer.of(0xf8, 0x07, 0x01);
 const anotherProcess = toBinary(ClaimOccurrencesRequestSchema, create(ClaimOccurrencesRequestSchema, { process: "another" }));
 
 describe("an attended claim", { concurrency: true }, () => {
@@ -28,27 +26,22 @@ describe("an attended claim", { concurrency: true }, () => {
     assert.equal((await read(id)).epoch, 0n);
   });
 
-  for (const isOlder of [true, false]) {
-    it(`is repeated without its mark ${isOlder ? "at an older server" : "if the worker's row is lost"}`, async (t) => {
-      const kind = newKind();
-      const marks: boolean[] = [];
-      const stops: boolean[] = [];
-      const proxy = await startRewritingProxy(t, url, (method, body) => {
-        if (method === "ListLeases") {
-          stops.push(fromBinary(ListLeasesRequestSchema, body).stoppedProcess !== "");
-          return isOlder && stops.at(-1) ? Buffer.concat([body, unknownField]) : body;
-        }
-        if (method !== "ClaimOccurrences") return body;
-        marks.push(fromBinary(ClaimOccurrencesRequestSchema, body).process !== "");
-        return marks.at(-1) ? Buffer.concat([body, isOlder ? unknownField : anotherProcess]) : body;
-      });
-      const { id } = await client.record(kind, 1);
-      const { stop } = startWorker(t, { url: proxy }, kind, () => undefined);
-      await reaches(id, "completed");
-      await eventually(() => marks.filter((isMarked) => !isMarked).length > 1);
-      await stop();
-      assert(marks[0]);
-      assert.deepEqual(stops.slice(isOlder ? -2 : -1), isOlder ? [true, false] : [true]);
+  it("is repeated without its mark if the worker's row is lost", async (t) => {
+    const kind = newKind();
+    const marks: boolean[] = [];
+    const stops: boolean[] = [];
+    const proxy = await startRewritingProxy(t, url, (method, body) => {
+      if (method === "ListLeases") stops.push(fromBinary(ListLeasesRequestSchema, body).stoppedProcess !== "");
+      if (method !== "ClaimOccurrences") return body;
+      marks.push(fromBinary(ClaimOccurrencesRequestSchema, body).process !== "");
+      return marks.at(-1) ? Buffer.concat([body, anotherProcess]) : body;
     });
-  }
+    const { id } = await client.record(kind, 1);
+    const { stop } = startWorker(t, { url: proxy }, kind, () => undefined);
+    await reaches(id, "completed");
+    await eventually(() => marks.filter((isMarked) => !isMarked).length > 1);
+    await stop();
+    assert(marks[0]);
+    assert(stops.at(-1));
+  });
 });

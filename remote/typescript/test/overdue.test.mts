@@ -2,9 +2,6 @@
 
 import assert from "node:assert/strict";
 import { it, type TestContext } from "node:test";
-import { fromBinary } from "@bufbuild/protobuf";
-import { RenewOccurrenceLeaseRequestSchema } from "countersign-client/proto";
-import { startRewritingProxy } from "./proxies.mjs";
 import { eventually, gate, newKind, startServer } from "./server.mjs";
 import { startWorker } from "./workers.mjs";
 
@@ -24,27 +21,17 @@ function mockClock(t: TestContext): (ms: number) => Promise<void> {
   };
 }
 
-for (const isOlder of [false, true]) {
-  it(`past the default timeout, a job ${isOlder ? "keeps its lease at an older server" : "is failing"} and can still complete`, async (t) => {
-    const kind = newKind();
-    const unknownField = Buffer.of(0xf8, 0x07, 0x01); // number 127, for which this server refuses a request as an older one does
-    const overdue: boolean[] = [];
-    const proxy = await startRewritingProxy(t, url, (method, body) => {
-      if (method !== "RenewOccurrenceLease") return body;
-      overdue.push(fromBinary(RenewOccurrenceLeaseRequestSchema, body).overdue);
-      return isOlder && overdue.at(-1) ? Buffer.concat([body, unknownField]) : body;
-    });
-    const skip = mockClock(t);
-    const [begun, end] = [gate(), gate()];
-    startWorker(t, { url: proxy, attend: false, concurrency: 1, leaseMs: 600_000 }, kind, () => (begun.open(), end.opened));
-    const { id } = await client.record(kind, 1);
-    await begun.opened;
-    await skip(300_000);
-    await skip(10_000);
-    if (isOlder) await eventually(() => overdue.at(-2) === true && overdue.at(-1) === false);
-    else assert.match((await eventually(async () => read(id).then((job) => job.failingSince && job))).lastError, /timeout/);
-    end.open();
-    const { attempt, failingSince } = await reaches(id, "completed");
-    assert.deepEqual({ attempt, failingSince }, { attempt: 1, failingSince: undefined });
-  });
-}
+it("past the default timeout, a job is failing and can still complete", async (t) => {
+  const kind = newKind();
+  const skip = mockClock(t);
+  const [begun, end] = [gate(), gate()];
+  startWorker(t, { url, attend: false, concurrency: 1, leaseMs: 600_000 }, kind, () => (begun.open(), end.opened));
+  const { id } = await client.record(kind, 1);
+  await begun.opened;
+  await skip(300_000);
+  await skip(10_000);
+  assert.match((await eventually(async () => read(id).then((job) => job.failingSince && job))).lastError, /timeout/);
+  end.open();
+  const { attempt, failingSince } = await reaches(id, "completed");
+  assert.deepEqual({ attempt, failingSince }, { attempt: 1, failingSince: undefined });
+});

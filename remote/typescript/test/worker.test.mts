@@ -5,7 +5,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { fromBinary } from "@bufbuild/protobuf";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { Discard, type Job, Never, NotYet, Snooze, Throttled, UNLIMITED } from "countersign-client";
-import { FailOccurrenceRequestSchema, ReleaseOccurrenceRequestSchema } from "countersign-client/proto";
+import { ReleaseOccurrenceRequestSchema } from "countersign-client/proto";
 import { pino } from "pino";
 import winston from "winston";
 import { startHttpProxy, startRewritingProxy } from "./proxies.mjs";
@@ -191,32 +191,24 @@ describe("a worker", { concurrency: true }, () => {
     assert.deepEqual(attempts, [1, 1, 1]);
   });
 
-  for (const isOlder of [false, true]) {
-    it(`discards and snoozes, ${isOlder ? "or falls back at an older server" : "without a warning"}`, async (t) => {
-      const kind = newKind();
-      const uncounted: boolean[] = [];
-      const unknownField = Buffer.of(0xf8, 0x07, 0x01); // number 127, for which this server refuses a request as an older one does
-      const proxy = await startRewritingProxy(t, url, (method, body) => {
-        let isNew = method === "FailOccurrence" && fromBinary(FailOccurrenceRequestSchema, body).discard;
-        if (method === "ReleaseOccurrence") {
-          isNew = fromBinary(ReleaseOccurrenceRequestSchema, body).uncounted;
-          uncounted.push(isNew);
-        }
-        return isNew && isOlder ? Buffer.concat([body, unknownField]) : body;
-      });
-      const handler = (job: Job) => (job.payload === "void" ? new Discard("the order is void") : new Snooze(3_600_000));
-      const { logged, stop } = startWorker(t, { url: proxy }, kind, handler);
-      const discarded = await reaches((await client.record(kind, "void")).id, isOlder ? "quarantined" : "cancelled");
-      const snoozed = await returns((await client.record(kind, "later")).id);
-      await stop();
-      assert.match(discarded.lastError, /the order is void/);
-      assert.deepEqual([snoozed.attempt, snoozed.lastError], [0, ""]);
-      assert.deepEqual(uncounted, isOlder ? [true, false] : [true]);
-      const warnings = ["a job could not be discarded", "a job is quarantined", "a snooze counts as a postponement"];
-      const ofJobs = logged.filter((message) => !message.includes("can't claim")); // a busy machine can make the worker wait
-      assert.deepEqual(ofJobs.toSorted(), isOlder ? warnings : []);
+  it("discards and snoozes, without a warning", async (t) => {
+    const kind = newKind();
+    const uncounted: boolean[] = [];
+    const proxy = await startRewritingProxy(t, url, (method, body) => {
+      if (method === "ReleaseOccurrence") uncounted.push(fromBinary(ReleaseOccurrenceRequestSchema, body).uncounted);
+      return body;
     });
-  }
+    const handler = (job: Job) => (job.payload === "void" ? new Discard("the order is void") : new Snooze(3_600_000));
+    const { logged, stop } = startWorker(t, { url: proxy }, kind, handler);
+    const discarded = await reaches((await client.record(kind, "void")).id, "cancelled");
+    const snoozed = await returns((await client.record(kind, "later")).id);
+    await stop();
+    assert.match(discarded.lastError, /the order is void/);
+    assert.deepEqual([snoozed.attempt, snoozed.lastError], [0, ""]);
+    assert.deepEqual(uncounted, [true]);
+    const ofJobs = logged.filter((message) => !message.includes("can't claim")); // a busy machine can make the worker wait
+    assert.deepEqual(ofJobs, []);
+  });
 
   it("pauses only the key of a throttled job", async (t) => {
     const kind = newKind();

@@ -167,12 +167,8 @@ class Attempts:
             attempt.granted_at = asked_at
             attempt.term = term
         except CountersignError as error:
-            if request.overdue and error.type == "malformed":  # the server is too old
-                log.warning("%s raises no alert: %s", attempt, error)
-                attempt.reports_overdue = False
-            else:
-                attempt.is_lost = self._link.is_final(error, "renew a lease")
-                await asyncio.sleep(min(lease / 20, 1))
+            attempt.is_lost = self._link.is_final(error, "renew a lease")
+            await asyncio.sleep(min(lease / 20, 1))
         attempt.is_renewing = False
 
     def _end(self, attempt: Attempt, error: BaseException | None) -> None:
@@ -240,12 +236,6 @@ class Attempts:
                 elif isinstance(request, pb.ReleaseOccurrenceRequest) and request.throttles and error.type != "lease_lost":
                     log.warning("the limit %r could not be paused, so only %s waits: %s", request.throttles, attempt, error)
                     request.throttles = ""
-                elif isinstance(request, pb.ReleaseOccurrenceRequest) and request.uncounted and error.type == "malformed":
-                    log.warning("the snooze of %s counts as a postponement: %s", attempt, error)  # the server is too old
-                    request.uncounted = False
-                elif isinstance(request, pb.FailOccurrenceRequest) and request.discard and error.type == "malformed":
-                    log.warning("%s could not be discarded: %s", attempt, error)  # the server is too old
-                    request.discard = False
                 else:
                     self._forget(attempt, error.detail)
 

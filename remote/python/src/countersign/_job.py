@@ -41,10 +41,10 @@ class Job(Generic[Payload_co]):
         """Whether the job is quarantined if this attempt fails.
 
         That follows from the kind's stored `attempts` at the time of the claim. A crash can end the last attempt before
-        your code has reacted. Raises a `RefusedError` of the type "unsupported" if the server is too old to tell.
+        your code has reacted. Raises a `RefusedError` of the type "unsupported" if the server's own adapter does not tell.
         """
         if self._is_last_attempt is None:
-            message = "the server does not say whether an attempt is the last: upgrade it to use job.is_last_attempt"
+            message = "the server's store does not say whether an attempt is the last: job.is_last_attempt needs a built-in backend"
             raise RefusedError(message, pb.Error(kind="refused", type="unsupported"))
         return self._is_last_attempt
 

@@ -135,10 +135,10 @@ class Run:
             self._doubted_at = self._look_at = now()
         if is_abandoned:
             return
-        if self._claim.process and _has_turned_mark_down(claiming):
+        reply = claiming.result()
+        if reply.unattended:  # the store has lost the worker's row, as after a restore
             self._unmarked_until = now() + _UNMARKED_FOR
             return
-        reply = claiming.result()
         self._claim.has_begun = bool(self._claim.limits)
         granted_at = min(sent_at + (reply.waited.to_seconds() if reply.waited else 0), now())
         await self._attempts.begin(reply.jobs, term, granted_at)
@@ -149,21 +149,13 @@ class Run:
         age = now() - self._doubted_at
         # This comes before the call, because a job can be settled while the reply is on its way.
         known = {(attempt.job.id, attempt.job.epoch) for attempt in self._attempts.unsettled}
-        reply = await self._list_leases(stopped_process)
+        request = pb.ListLeasesRequest(scope=self._claim.scope, worker=self._claim.worker, stopped_process=stopped_process)
+        reply = await self._link.call(request, pb.ListLeasesResponse, 5)
         lost = [pb.ReleaseOccurrenceRequest(lease=job.lease) for job in reply.jobs if (job.id, job.epoch) not in known]
         for result in await asyncio.gather(*(self._link.call(request, pb.Settled, 5) for request in lost), return_exceptions=True):
             if isinstance(result, BaseException) and not isinstance(result, RefusedError):  # else it was taken over, or cancelled
                 raise result
         self._look_at = now() + min(max(age, 0.1), self._link.lease / 3, 10) if age < _DOUBT_LASTS else math.inf
-
-    async def _list_leases(self, stopped_process: str) -> pb.ListLeasesResponse:
-        request = pb.ListLeasesRequest(scope=self._claim.scope, worker=self._claim.worker, stopped_process=stopped_process)
-        try:
-            return await self._link.call(request, pb.ListLeasesResponse, 5)
-        except RefusedError as error:
-            if not stopped_process or error.type != "malformed":
-                raise
-        return await self._list_leases("")  # the server is too old for the announcement
 
     async def _look_last(self) -> None:
         try:
@@ -182,14 +174,3 @@ class Run:
         await self._link.until(lambda: len(attempts.unsettled) == len(attempts.running), _LAST_CALLS)
         for attempt in attempts.unsettled - attempts.running.keys():
             log.error("the worker has stopped without storing the outcome of %s, which will run again", attempt)
-
-
-def _has_turned_mark_down(claim: asyncio.Task[pb.ClaimOccurrencesResponse]) -> bool:
-    """Reports whether the server is too old for an attended claim, or the store has lost the worker's row.
-
-    A restore can cause the latter. Neither may keep a live worker from its jobs.
-    """
-    error = claim.exception()
-    if error is None:
-        return claim.result().unattended
-    return isinstance(error, RefusedError) and error.type == "malformed"

@@ -14,11 +14,6 @@ _EMPTY = "the response is empty, so it is not from a countersign server"
 
 async def store_schedules(link: Link, scope: pb.Scope | None, schedules: dict[str, Schedule]) -> None:
     """It can be repeated after any error."""
-    offered = await link.call(pb.ReadCapabilitiesRequest(), pb.ReadCapabilitiesResponse)
-    if not offered.caller:
-        raise UnknownOutcomeError(_EMPTY)
-    if "schedules" not in offered.capabilities:
-        raise RefusedError("the server can't store schedules: upgrade it", pb.Error(kind="refused", type="unsupported"))
     queue = pb.Scope(event_store=scope.event_store, namespace=scope.namespace or "default") if scope else None
     for kind, cron in schedules.items():
         try:
