@@ -25,4 +25,10 @@ type contextError struct{ err, cause error }
 func (e *contextError) Error() string { return fmt.Sprintf("%v: %v", e.err, e.cause) }
 func (e *contextError) Unwrap() error { return e.err }
 
-func (e *contextError) Is(target error) bool { return errors.Is(WithoutKind(e.cause), target) }
+func (e *contextError) Is(target error) bool {
+	switch target {
+	case ErrRefused, ErrConflict, ErrRetryable, ErrUnknownOutcome, ErrMalformed:
+		return false
+	}
+	return errors.Is(e.cause, target)
+}

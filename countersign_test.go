@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -36,10 +37,10 @@ func TestCheckIdentity(t *testing.T) {
 
 func TestCheckInteger(t *testing.T) {
 	for _, v := range []uint64{0, 1, math.MaxInt64} {
-		assert.NoError(t, countersign.CheckInteger("fence", v))
+		assert.NoError(t, valid.Integer("fence", v))
 	}
 	for _, v := range []uint64{1 << 63, math.MaxUint64} {
-		assert.ErrorIs(t, countersign.CheckInteger("fence", v), countersign.ErrMalformed)
+		assert.ErrorIs(t, valid.Integer("fence", v), countersign.ErrMalformed)
 	}
 }
 

@@ -44,30 +44,6 @@ func KindOf(err error) error {
 	return nil
 }
 
-// WithoutKind returns an error with the text of err, in which [errors.Is] and [errors.As] find
-// everything that they find in err, but none of the four kinds. It is for Unwrap methods: an error
-// has its own kind, whatever it wraps.
-func WithoutKind(err error) error {
-	if KindOf(err) == nil && !errors.Is(err, ErrMalformed) {
-		return err
-	}
-	return &withoutKind{err}
-}
-
-type withoutKind struct{ err error }
-
-func (e *withoutKind) Error() string { return e.err.Error() }
-
-func (e *withoutKind) Is(target error) bool {
-	switch target {
-	case ErrRefused, ErrConflict, ErrRetryable, ErrUnknownOutcome, ErrMalformed:
-		return false
-	}
-	return errors.Is(e.err, target)
-}
-
-func (e *withoutKind) As(target any) bool { return errors.As(e.err, target) }
-
 // ErrClosed says that a store was closed, or never opened. Nothing was written. It matches
 // [ErrRetryable]: on an open store the request can succeed. Runners end when they get it.
 var ErrClosed error = closed{}

@@ -1,9 +1,6 @@
 package countersign
 
-import (
-	"strings"
-	"unicode/utf8"
-)
+import "github.com/countersign/countersign/internal/identity"
 
 const (
 	// MaxIdentityBytes is the maximum length of an identity in UTF-8 bytes.
@@ -22,38 +19,11 @@ const (
 // The field is the value's name in the error, for example "inbox id". The error is a
 // [*MalformedError], or a [*LimitError] if id is too long.
 func CheckIdentity(field, id string) error {
-	return CheckIdentityWithin(field, id, MaxIdentityBytes)
-}
-
-// CheckIdentityWithin is [CheckIdentity] with a smaller limit in bytes. Use it for
-// identities that get a prefix or suffix later.
-func CheckIdentityWithin(field, id string, limit int) error {
-	switch {
-	case id == "":
-		return &MalformedError{Field: field, Reason: "is empty"}
-	case len(id) > limit:
-		return &LimitError{Field: field, Unit: "bytes", Limit: int64(limit), Actual: int64(len(id))}
-	case strings.IndexByte(id, 0) >= 0:
-		return &MalformedError{Field: field, Reason: "contains a NUL byte"}
-	case !utf8.ValidString(id):
-		return &MalformedError{Field: field, Reason: "is not valid UTF-8"}
+	if len(id) > MaxIdentityBytes {
+		return &LimitError{Field: field, Unit: "bytes", Limit: MaxIdentityBytes, Actual: int64(len(id))}
+	}
+	if flaw := identity.Flaw(id); flaw != "" {
+		return &MalformedError{Field: field, Reason: flaw}
 	}
 	return nil
-}
-
-// CheckInteger checks that v is at most [MaxInteger]. The error is a [*MalformedError].
-func CheckInteger(field string, v uint64) error {
-	if v > MaxInteger {
-		return &MalformedError{Field: field, Reason: "is above 2^63-1"}
-	}
-	return nil
-}
-
-// CheckText checks that text is valid UTF-8 without a NUL byte, of at most limit bytes. It can be empty.
-// The error is a [*MalformedError], or a [*LimitError] if the text is too long.
-func CheckText(field, text string, limit int) error {
-	if text == "" {
-		return nil
-	}
-	return CheckIdentityWithin(field, text, limit)
 }

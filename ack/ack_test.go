@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -17,6 +18,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/internal/transitions"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/memory"
@@ -107,7 +109,7 @@ func TestDecide(t *testing.T) {
 func TestDiagramIsInTheGuide(t *testing.T) {
 	guide, err := os.ReadFile("../docs/core/gates.md")
 	require.NoError(t, err)
-	assert.Contains(t, string(guide), "```mermaid\n"+ack.Diagram()+"```\n", "copy it from ack.Diagram")
+	assert.Contains(t, string(guide), "```mermaid\n"+diagram()+"```\n", "copy it from diagram")
 }
 
 // A broker delivers messages until each is acknowledged or rejected. Their delays are not waited for.
@@ -499,4 +501,21 @@ func TestEffectIDs(t *testing.T) {
 	_, err := look(t.Context(), ack.Record{Handoff: ack.EffectID("a/b:1", "c/d")})
 	require.ErrorIs(t, err, countersign.ErrRefused)
 	assert.ErrorContains(t, err, "a/b:1")
+}
+
+// diagram returns the transitions between different states as a Mermaid diagram.
+func diagram() string {
+	var b strings.Builder
+	b.WriteString("stateDiagram-v2\n")
+	for _, t := range transitions.All() {
+		switch {
+		case t.From == "":
+			fmt.Fprintf(&b, "    [*] --> %s: %s\n", t.To, t.Event)
+		case t.From != t.To && t.If != "":
+			fmt.Fprintf(&b, "    %s --> %s: %s, if %s\n", t.From, t.To, t.Event, t.If)
+		case t.From != t.To:
+			fmt.Fprintf(&b, "    %s --> %s: %s\n", t.From, t.To, t.Event)
+		}
+	}
+	return b.String()
 }

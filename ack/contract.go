@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 const (
@@ -193,7 +194,7 @@ func (c Contract) Validate() error {
 	external := c.Effect.isExternal()
 	reproducible, retention := c.Effect == Reproducible, c.Retention
 	addErrorIf(c.Version == 0, "Version", "is 0: begin with 1")
-	addErrorIf(countersign.CheckIdentityWithin("", c.OperationScope, maxScopeBytes) != nil || strings.Contains(c.OperationScope, ":"), "OperationScope", fmt.Sprintf("must be a text of 1 to %d bytes without a colon", maxScopeBytes))
+	addErrorIf(valid.IdentityWithin("", c.OperationScope, maxScopeBytes) != nil || strings.Contains(c.OperationScope, ":"), "OperationScope", fmt.Sprintf("must be a text of 1 to %d bytes without a colon", maxScopeBytes))
 	addErrorIf(c.RequiredEffect == "", "RequiredEffect", "is missing: what must have happened?")
 	addErrorIf(c.Effect.check() != nil, "Effect", "is none of the shapes")
 	addErrorIf(c.EvidenceSource == "", "EvidenceSource", "is missing: which system decides whether the effect has happened?")
@@ -222,10 +223,10 @@ func (c Contract) Validate() error {
 	addErrorIf(reproducible && c.MaxInputAge <= 0, "MaxInputAge", "is missing")
 	addErrorIf(!reproducible && (c.OutputVersion != nil || c.MaxInputAge != 0), "OutputVersion", "and MaxInputAge are only for reproducible effects")
 	wrong = append(wrong, // negative ones are reported above
-		countersign.CheckRetentionPeriod("contract's Retention.Redelivery", max(retention.Redelivery, 0)),
-		countersign.CheckRetentionPeriod("contract's Retention.Evidence", max(retention.Evidence, 0)),
-		countersign.CheckRetentionPeriod("contract's Retention.ProviderWindow", max(retention.ProviderWindow, 0)),
-		countersign.CheckRetentionPeriod("contract's MaxInputAge", max(c.MaxInputAge, 0)),
+		valid.RetentionPeriod("contract's Retention.Redelivery", max(retention.Redelivery, 0)),
+		valid.RetentionPeriod("contract's Retention.Evidence", max(retention.Evidence, 0)),
+		valid.RetentionPeriod("contract's Retention.ProviderWindow", max(retention.ProviderWindow, 0)),
+		valid.RetentionPeriod("contract's MaxInputAge", max(c.MaxInputAge, 0)),
 	)
 	return errors.Join(wrong...)
 }

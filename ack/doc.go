@@ -37,5 +37,5 @@
 // # Names that you can skip
 //
 // [Delivery], [BufferedSource], [LimitedSource], [ReplaySource], [EnvelopeDelivery] and [Capacity] are for authors of sources.
-// [AdmitDelivery], [RecordEvidence] and [Transitions] are for authors of backends.
+// [AdmitDelivery] and [RecordEvidence] are for authors of backends.
 package ack

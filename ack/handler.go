@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // A Handler does what a message asks for, and returns the evidence. It can't acknowledge. An error means:
@@ -28,7 +29,7 @@ type Evidence struct {
 
 // check returns an error unless the ledger can store the ID and the reference.
 func (e Evidence) check() error {
-	return errors.Join(countersign.CheckIdentity("evidence", e.ID), countersign.CheckText("reference", e.Reference, countersign.MaxIdentityBytes))
+	return errors.Join(countersign.CheckIdentity("evidence", e.ID), valid.Text("reference", e.Reference, countersign.MaxIdentityBytes))
 }
 
 // An Attempt is a message that is to be handled.

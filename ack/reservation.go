@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/receiver"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -43,7 +44,7 @@ func (e *LeaseExpiredError) Error() string {
 func (e *LeaseExpiredError) Is(target error) bool { return target == countersign.ErrRetryable }
 
 // Unwrap returns the cause.
-func (e *LeaseExpiredError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *LeaseExpiredError) Unwrap() error { return errkind.Without(e.Err) }
 
 var errNoProgress error = noProgress{}
 

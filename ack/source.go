@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/logging"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // A Source delivers the messages of a broker. Package brokertest tests yours.
@@ -93,10 +94,10 @@ func (o Options) prepare() (Options, error) {
 	if name := o.negativeField(); name != "" {
 		return o, &countersign.MalformedError{Field: "option", Reason: "is negative: set ack.Options." + name + " to a positive value, or leave it out"}
 	}
-	if err := countersign.CheckRetentionPeriod("option KeepRefusals", o.KeepRefusals); err != nil {
+	if err := valid.RetentionPeriod("option KeepRefusals", o.KeepRefusals); err != nil {
 		return o, err
 	}
-	if err := countersign.CheckText("worker's id", o.ID, countersign.MaxIdentityBytes/2); err != nil {
+	if err := valid.Text("worker's id", o.ID, countersign.MaxIdentityBytes/2); err != nil {
 		return o, err
 	}
 	if o.Concurrency == 0 {

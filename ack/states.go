@@ -1,10 +1,5 @@
 package ack
 
-import (
-	"fmt"
-	"strings"
-)
-
 // An Event is what happens to a record.
 type Event string
 
@@ -45,77 +40,8 @@ var values = map[Event]string{
 	Reopen: "",
 }
 
-// A Transition is an event that can happen in a state.
-type Transition struct {
-	From  State // empty if there is no record yet
-	Event Event
-	To    State
-	If    string // what decides between transitions with the same event
-}
-
-// Transitions returns everything that can happen to a record, and nothing else can.
-func Transitions() []Transition {
-	all := []Transition{
-		{"", Admit, Received, ""},
-		{Received, Reserve, Reserved, ""},
-		{Received, GiveUp, TerminalFailure, ""},
-		{Reserved, Reserve, EffectIndeterminate, "an attempt has no answer"},
-		{Reserved, Intent, PendingEffect, ""},
-		{Reserved, AttemptBegun, Reserved, ""},
-		{Reserved, Evidenced, EffectConfirmed, ""},
-		{Reserved, Denied, Reserved, "attempts are left or an earlier one is in doubt"},
-		{Reserved, Denied, TerminalFailure, "no attempts are left"},
-		{Reserved, ResponseLost, EffectIndeterminate, ""},
-		{Reserved, Interrupted, Reserved, ""},
-		{Reserved, GiveUp, TerminalFailure, ""},
-		{PendingEffect, Reserve, EffectIndeterminate, "an attempt has no answer"},
-		{PendingEffect, HandoffCommitted, EffectConfirmed, ""},
-		{PendingEffect, AttemptBegun, PendingEffect, ""},
-		{PendingEffect, Evidenced, EffectConfirmed, ""},
-		{PendingEffect, Denied, Reserved, "attempts are left and no local transaction is committed"},
-		{PendingEffect, Denied, TerminalFailure, "no attempts are left or a local transaction is committed"},
-		{PendingEffect, ResponseLost, EffectIndeterminate, ""},
-		{PendingEffect, GiveUp, TerminalFailure, ""},
-		{EffectIndeterminate, Found, EffectConfirmed, ""},
-		{EffectIndeterminate, Absent, Reserved, ""},
-		{EffectIndeterminate, Absent, TerminalFailure, "a local transaction is committed"},
-		{EffectIndeterminate, GiveUp, TerminalFailure, ""},
-		{EffectConfirmed, LocalCommitted, EffectConfirmed, ""},
-		{EffectConfirmed, Acknowledging, AcknowledgmentPending, ""},
-		{AcknowledgmentPending, Acknowledging, AcknowledgmentPending, ""},
-		{AcknowledgmentPending, AcknowledgmentConfirmed, Acknowledged, ""},
-		{AcknowledgmentPending, AcknowledgmentFailed, AcknowledgmentPending, ""},
-		{TerminalFailure, DeadLettered, TerminalFailure, ""},
-		{TerminalFailure, Reopen, Reserved, "the last attempt was denied"},
-	}
-	for _, s := range []State{Received, Reserved, PendingEffect, EffectIndeterminate, EffectConfirmed, AcknowledgmentPending, Acknowledged, TerminalFailure} {
-		all = append(all, Transition{s, Admit, s, ""})
-		if !s.IsFinished() && s != Received {
-			all = append(all, Transition{s, Reserve, s, ""}, Transition{s, Renew, s, ""}, Transition{s, GiveBack, s, ""})
-		}
-	}
-	return all
-}
-
 // IsFinished reports whether nobody can reserve the message any more, unless a person reopens it.
 func (s State) IsFinished() bool { return s == Acknowledged || s == TerminalFailure }
-
-// Diagram returns the transitions between different states as a Mermaid diagram.
-func Diagram() string {
-	var b strings.Builder
-	b.WriteString("stateDiagram-v2\n")
-	for _, t := range Transitions() {
-		switch {
-		case t.From == "":
-			fmt.Fprintf(&b, "    [*] --> %s: %s\n", t.To, t.Event)
-		case t.From != t.To && t.If != "":
-			fmt.Fprintf(&b, "    %s --> %s: %s, if %s\n", t.From, t.To, t.Event, t.If)
-		case t.From != t.To:
-			fmt.Fprintf(&b, "    %s --> %s: %s\n", t.From, t.To, t.Event)
-		}
-	}
-	return b.String()
-}
 
 // An Action is what is safe to do next with a message.
 type Action string

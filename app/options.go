@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
@@ -90,7 +91,7 @@ func (o Options) check() error {
 		checkTimeout("StopTimeout", o.StopTimeout),
 		checkTimeout("Worker.StopTimeout", o.Worker.StopTimeout),
 		checkTimeout("Relay.StopTimeout", o.Relay.StopTimeout),
-		countersign.CheckRetentionPeriod("app.Options.Keep", o.Keep),
+		valid.RetentionPeriod("app.Options.Keep", o.Keep),
 		o.policy().Check(),
 	)
 	if err == nil && o.Role.doesWork() {

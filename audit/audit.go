@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // Limits of a page.
@@ -45,10 +47,10 @@ func (a Act) Check() error {
 	if err := countersign.CheckIdentity("action", a.Action); err != nil {
 		return err
 	}
-	if err := countersign.CheckText("subject", string(a.Subject), MaxReasonBytes); err != nil {
+	if err := valid.Text("subject", string(a.Subject), MaxReasonBytes); err != nil {
 		return err
 	}
-	return countersign.CheckText("reason", a.Reason, MaxReasonBytes)
+	return valid.Text("reason", a.Reason, MaxReasonBytes)
 }
 
 // ListActs is the request of [Store.ListActs].
@@ -71,7 +73,7 @@ func (r ListActs) Check() error {
 	case r.Limit > MaxPageLimit:
 		return &countersign.LimitError{Field: "page", Unit: "items", Limit: MaxPageLimit, Actual: int64(r.Limit)}
 	}
-	return cmp.Or(countersign.CheckTime("since", r.Since), countersign.CheckTime("until", r.Until))
+	return cmp.Or(valid.Time("since", r.Since), valid.Time("until", r.Until))
 }
 
 // A Page of [Store.ListActs].
@@ -92,4 +94,4 @@ func (e *UnknownOutcomeError) Error() string {
 func (e *UnknownOutcomeError) Is(target error) bool { return target == countersign.ErrUnknownOutcome }
 
 // Unwrap returns the cause.
-func (e *UnknownOutcomeError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *UnknownOutcomeError) Unwrap() error { return errkind.Without(e.Err) }

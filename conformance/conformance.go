@@ -5,7 +5,7 @@ import (
 	"io/fs"
 )
 
-//go:embed durable-owner/*.json eventlog/*.json receipt/*.json occurrence/*.json acknowledgment/*.json golden/*.json schemas/*.json
+//go:embed durable-owner/*.json eventlog/*.json receipt/*.json occurrence/*.json acknowledgment/*.json schemas/*.json
 var files embed.FS
 
 // DurableOwner returns a file system with the four fixture files of the durable owner in
@@ -33,11 +33,6 @@ func OccurrenceQueue() fs.FS { return sub("occurrence") }
 // its root: payment.json, states.json and deliveries.json. The schema acknowledgment.json of
 // [Schemas] describes them.
 func AcknowledgmentLedger() fs.FS { return sub("acknowledgment") }
-
-// Golden returns a file system with golden vectors in its root: inputs and their
-// expected digests. fingerprints.json has the fingerprints of the durable owner, and
-// occurrence_ids.json the ids of occurrences.
-func Golden() fs.FS { return sub("golden") }
 
 // Schemas returns a file system with the JSON Schemas (draft 7) in its root. Each has
 // the name of the directory whose fixtures it describes.

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io/fs"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,12 +14,11 @@ import (
 	"testing"
 	"unicode/utf8"
 
+	"github.com/countersign/countersign/conformance"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/xeipuuv/gojsonschema"
-
-	"github.com/countersign/countersign/conformance"
-	"github.com/countersign/countersign/internal/testing/harness/tier"
 )
 
 // models maps each fixture file to the model that it must name.
@@ -98,7 +98,7 @@ func TestDurableOwnerHasTheFourFiles(t *testing.T) {
 }
 
 func TestFilesAreUTF8WithUnixLineEnds(t *testing.T) {
-	for _, fsys := range []fs.FS{conformance.DurableOwner(), conformance.Golden(), conformance.Schemas()} {
+	for _, fsys := range []fs.FS{conformance.DurableOwner(), os.DirFS("golden"), conformance.Schemas()} {
 		names, err := fs.Glob(fsys, "*.json")
 		require.NoError(t, err)
 		require.NotEmpty(t, names)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // An Inbox identifies a delivery. The fingerprint identifies its content: the same id
@@ -93,10 +94,10 @@ func (c Commit) Check() error {
 	if err := CheckOwner(c.Owner); err != nil {
 		return err
 	}
-	if err := countersign.CheckInteger("expected position", c.ExpectedPosition); err != nil {
+	if err := valid.Integer("expected position", c.ExpectedPosition); err != nil {
 		return err
 	}
-	if err := countersign.CheckInteger("fence", c.Fence); err != nil {
+	if err := valid.Integer("fence", c.Fence); err != nil {
 		return err
 	}
 	if err := countersign.CheckIdentity("inbox id", c.Inbox.ID); err != nil {
@@ -105,13 +106,13 @@ func (c Commit) Check() error {
 	if err := checkFingerprint(c.Inbox.Fingerprint); err != nil {
 		return err
 	}
-	if err := countersign.CheckTime("time of publication", c.Inbox.PublishedAt); err != nil {
+	if err := valid.Time("time of publication", c.Inbox.PublishedAt); err != nil {
 		return err
 	}
 	if c.Inbox.PublishedNow {
 		return &countersign.MalformedError{Field: "inbox", Reason: "has PublishedNow, which only a Host takes: set PublishedAt"}
 	}
-	if err := countersign.CheckText("tenant", c.Tenant, countersign.MaxIdentityBytes); err != nil {
+	if err := valid.Text("tenant", c.Tenant, countersign.MaxIdentityBytes); err != nil {
 		return err
 	}
 	if err := checkItems(len(c.State.AppendEvents) + len(c.Effects) + len(c.Receipts)); err != nil {
@@ -199,7 +200,7 @@ func (e Intent) check() error {
 			return err
 		}
 	}
-	if err := countersign.CheckTime("not before", e.NotBefore); err != nil {
+	if err := valid.Time("not before", e.NotBefore); err != nil {
 		return err
 	}
 	return e.Payload.Check("payload")

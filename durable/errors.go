@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/reserved"
 )
 
@@ -208,7 +209,7 @@ func (e *UnknownOutcomeError) Error() string {
 func (e *UnknownOutcomeError) Is(target error) bool { return target == countersign.ErrUnknownOutcome }
 
 // Unwrap returns the cause.
-func (e *UnknownOutcomeError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *UnknownOutcomeError) Unwrap() error { return errkind.Without(e.Err) }
 
 // UnsupportedVersionError says that a stored event or snapshot has versions that the host's [Machine] does not support. It is returned
 // before the payload is decoded and before anything is written. Deploy newer code. The error matches [countersign.ErrRefused].

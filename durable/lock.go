@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 )
 
 // longestTurn is how long a call waits for others for the same owner.
@@ -26,4 +27,4 @@ func (e *TurnError) Error() string {
 func (e *TurnError) Is(target error) bool { return target == countersign.ErrRetryable }
 
 // Unwrap returns the context's error.
-func (e *TurnError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *TurnError) Unwrap() error { return errkind.Without(e.Err) }

@@ -3,7 +3,7 @@ package durable
 import (
 	"time"
 
-	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // A Mode says how an owner's state is stored. It can't change after the owner was
@@ -38,5 +38,5 @@ type Head struct {
 // CheckOwner checks that id is a valid owner id: an identity of at most [MaxOwnerBytes]
 // bytes. The error is a [*countersign.MalformedError] or a [*countersign.LimitError].
 func CheckOwner(id string) error {
-	return countersign.CheckIdentityWithin("owner id", id, MaxOwnerBytes)
+	return valid.IdentityWithin("owner id", id, MaxOwnerBytes)
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 )
 
 // ErrUnchanged is wrapped by the [*RefusalError] for an empty [Decision]: the command changes nothing. It matches
@@ -40,7 +41,7 @@ func (e *RefusalError) Error() string {
 func (e *RefusalError) Is(target error) bool { return target == countersign.ErrRefused }
 
 // Unwrap returns the machine's error.
-func (e *RefusalError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *RefusalError) Unwrap() error { return errkind.Without(e.Err) }
 
 // NotYet marks an error of [Machine].Decide: the command came too early, for example a
 // payment before its order. [Host.Handle] then returns a [*NotYetError] and not a
@@ -75,7 +76,7 @@ func (e *NotYetError) Error() string {
 func (e *NotYetError) Is(target error) bool { return target == countersign.ErrRetryable }
 
 // Unwrap returns the machine's error.
-func (e *NotYetError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *NotYetError) Unwrap() error { return errkind.Without(e.Err) }
 
 // decideError returns the error of Handle if Decide returned err.
 func decideError(owner, inboxID string, err error) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // MaxStateBytes is the greatest size of the data of a [StateCheckpoint].
@@ -43,5 +44,5 @@ func (c StateCheckpoint) Check() error {
 	if c.Position == 0 && len(c.Data) > 0 {
 		return &countersign.MalformedError{Field: "state checkpoint", Reason: "has data, and no position"}
 	}
-	return countersign.CheckInteger("position", c.Position)
+	return valid.Integer("position", c.Position)
 }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // Limits of a page. Limit 0 in a request means [DefaultPageLimit]. A page also ends when its
@@ -108,7 +109,7 @@ func (r CreateOwner) Check() error {
 	if !r.Mode.Valid() {
 		return &countersign.MalformedError{Field: "mode", Reason: fmt.Sprintf("is %.40q, neither event_history nor snapshot", string(r.Mode))}
 	}
-	return countersign.CheckInteger("fence", r.Fence)
+	return valid.Integer("fence", r.Fence)
 }
 
 // LoadOwner is the request of [Store.LoadOwner]. If Parts is nil, it loads the complete
@@ -168,7 +169,7 @@ func (r LoadOwner) Check() error {
 			}
 		}
 	}
-	if err := countersign.CheckInteger("position", r.Parts.StateAfter); err != nil {
+	if err := valid.Integer("position", r.Parts.StateAfter); err != nil {
 		return err
 	}
 	if err := checkPageLimit(r.Parts.HistoryLimit); err != nil {
@@ -215,7 +216,7 @@ func (r AdvanceFence) Check() error {
 	if r.Next && r.Fence != 0 {
 		return &countersign.MalformedError{Field: "fence", Reason: "is given, and the store is to choose it"}
 	}
-	return countersign.CheckInteger("fence", r.Fence)
+	return valid.Integer("fence", r.Fence)
 }
 
 // RecordReceipt is the request of [Store.RecordReceipt].
@@ -231,7 +232,7 @@ func (r RecordReceipt) Check() error {
 	if err := CheckOwner(r.Owner); err != nil {
 		return err
 	}
-	if err := countersign.CheckInteger("fence", r.Fence); err != nil {
+	if err := valid.Integer("fence", r.Fence); err != nil {
 		return err
 	}
 	return r.Receipt.check()
@@ -262,7 +263,7 @@ func (r ReadHistory) Check() error {
 	if err := CheckOwner(r.Owner); err != nil {
 		return err
 	}
-	if err := countersign.CheckInteger("position", r.After); err != nil {
+	if err := valid.Integer("position", r.After); err != nil {
 		return err
 	}
 	return checkPageLimit(r.Limit)
@@ -284,7 +285,7 @@ func (r ReadPending) Check() error {
 	if err := CheckOwner(r.Owner); err != nil {
 		return err
 	}
-	if err := countersign.CheckInteger("position", r.AfterAccepted); err != nil {
+	if err := valid.Integer("position", r.AfterAccepted); err != nil {
 		return err
 	}
 	if r.AfterID != "" {

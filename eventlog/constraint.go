@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // A ConstraintKind says what must be unique.
@@ -118,7 +119,7 @@ func (c Constraint) checkCovered(e Covered) error {
 		return &countersign.LimitError{Field: "properties of a constraint", Unit: "items", Limit: maxProperties, Actual: int64(n)}
 	}
 	for _, p := range e.Properties {
-		if err := countersign.CheckText("property", p, countersign.MaxIdentityBytes); err != nil {
+		if err := valid.Text("property", p, countersign.MaxIdentityBytes); err != nil {
 			return err
 		}
 		if _, err := jsonvalue.PropertyPath(p); err != nil {

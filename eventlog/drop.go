@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // An ObserverDropper removes observers that your program no longer runs. Otherwise they fall behind, and raise alerts for ever. Every
@@ -33,8 +34,8 @@ func (r DropObserver) Check() error {
 	if err := r.Key.Check(); err != nil {
 		return err
 	}
-	if err := countersign.CheckText("operator", r.Operator, countersign.MaxIdentityBytes); err != nil {
+	if err := valid.Text("operator", r.Operator, countersign.MaxIdentityBytes); err != nil {
 		return err
 	}
-	return countersign.CheckText("reason", r.Reason, MaxErrorBytes)
+	return valid.Text("reason", r.Reason, MaxErrorBytes)
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 )
 
 // SchemaError says that a schema can't be used: it is not a valid JSON schema of a
@@ -25,7 +26,7 @@ func (e *SchemaError) Is(target error) bool {
 }
 
 // Unwrap returns the cause.
-func (e *SchemaError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *SchemaError) Unwrap() error { return errkind.Without(e.Err) }
 
 // SchemaChangedError says that this generation of the event type is registered with
 // another schema. Register the new schema as the next generation. The error matches
@@ -117,7 +118,7 @@ func (e *UnknownOutcomeError) Error() string {
 func (e *UnknownOutcomeError) Is(target error) bool { return target == countersign.ErrUnknownOutcome }
 
 // Unwrap returns the cause.
-func (e *UnknownOutcomeError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *UnknownOutcomeError) Unwrap() error { return errkind.Without(e.Err) }
 
 // IncarnationError says that the namespace was dropped since the caller read its number,
 // cursor or observer. Events that were appended afterwards belong to a new sequence, whose

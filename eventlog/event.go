@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // Limits, the same on every backend.
@@ -118,7 +119,7 @@ func (e Event) Check() error {
 			return err
 		}
 	}
-	if err := countersign.CheckTime("occurred", e.Occurred); err != nil {
+	if err := valid.Time("occurred", e.Occurred); err != nil {
 		return err
 	}
 	if err := jsonvalue.Check(e.Content, jsonvalue.Limits{}); err != nil {

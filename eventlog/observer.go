@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
@@ -173,7 +174,7 @@ func commitWithProgress[T Observers](ctx context.Context, s TxLog[T], b *batch, 
 		return err
 	})
 	if failure != nil {
-		return countersign.WithoutKind(failure) // whatever it is, nothing was committed
+		return errkind.Without(failure) // whatever it is, nothing was committed
 	}
 	if err == nil {
 		b.saved = saved

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 )
 
 // UnknownObserverError says that the observer does not exist: it was never claimed, or it
@@ -68,7 +69,7 @@ func (e *LeaseExpiredError) Error() string {
 func (e *LeaseExpiredError) Is(target error) bool { return target == countersign.ErrRetryable }
 
 // Unwrap returns the error of the last attempt to renew the lease.
-func (e *LeaseExpiredError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *LeaseExpiredError) Unwrap() error { return errkind.Without(e.Err) }
 
 // ObserverRunningError says that Run or CatchUp of the same [Observer] has not returned yet.
 // It matches [countersign.ErrRetryable].

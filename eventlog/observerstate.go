@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // Limits and defaults of observers.
@@ -173,7 +174,7 @@ func (r ClaimObserver) Check() error {
 	if err := checkLease(r.Lease); err != nil {
 		return err
 	}
-	return countersign.CheckInteger("start", r.StartAt)
+	return valid.Integer("start", r.StartAt)
 }
 
 func checkLease(d time.Duration) error {
@@ -222,16 +223,16 @@ func (r SaveObserver) Check() error {
 	if err := checkLease(r.Lease); err != nil {
 		return err
 	}
-	if err := countersign.CheckInteger("fence", r.Fence); err != nil {
+	if err := valid.Integer("fence", r.Fence); err != nil {
 		return err
 	}
-	if err := countersign.CheckInteger("next", r.Next); err != nil {
+	if err := valid.Integer("next", r.Next); err != nil {
 		return err
 	}
 	if n := len(r.Partitions); n > MaxPartitionSave {
 		return &countersign.LimitError{Field: "partitions", Unit: "items", Limit: MaxPartitionSave, Actual: int64(n)}
 	}
-	if err := countersign.CheckInteger("incarnation", r.Incarnation); err != nil {
+	if err := valid.Integer("incarnation", r.Incarnation); err != nil {
 		return err
 	}
 	known := make(map[string]bool, len(r.Partitions))
@@ -243,7 +244,7 @@ func (r SaveObserver) Check() error {
 			return &countersign.MalformedError{Field: "partitions", Reason: "name a source twice"}
 		}
 		known[p.Source] = true
-		if err := countersign.CheckInteger("partition's from", p.From); err != nil {
+		if err := valid.Integer("partition's from", p.From); err != nil {
 			return err
 		}
 		if p.Failed && p.Done {
@@ -281,10 +282,10 @@ func (r RetryPartition) Check() error {
 	if r.Skip && r.Reason == "" {
 		return &countersign.MalformedError{Field: "reason", Reason: "is empty: it is required to skip an event"}
 	}
-	if err := countersign.CheckText("reason", r.Reason, MaxErrorBytes); err != nil {
+	if err := valid.Text("reason", r.Reason, MaxErrorBytes); err != nil {
 		return err
 	}
-	return countersign.CheckInteger("event to skip", r.Event)
+	return valid.Integer("event to skip", r.Event)
 }
 
 // ReplayObserver is the request of [Observers.ReplayObserver].
@@ -307,13 +308,13 @@ func (r ReplayObserver) Check() error {
 			return err
 		}
 	}
-	if err := countersign.CheckText("operator", r.Operator, countersign.MaxIdentityBytes); err != nil {
+	if err := valid.Text("operator", r.Operator, countersign.MaxIdentityBytes); err != nil {
 		return err
 	}
-	if err := countersign.CheckText("reason", r.Reason, MaxErrorBytes); err != nil {
+	if err := valid.Text("reason", r.Reason, MaxErrorBytes); err != nil {
 		return err
 	}
-	return countersign.CheckInteger("from", r.From)
+	return valid.Integer("from", r.From)
 }
 
 // ReadPartitions is the request of [Observers.ReadPartitions].
@@ -345,7 +346,7 @@ func (r ReadPartitions) Check() error {
 			return err
 		}
 	}
-	if err := countersign.CheckInteger("after event", r.AfterEvent); err != nil {
+	if err := valid.Integer("after event", r.AfterEvent); err != nil {
 		return err
 	}
 	return checkPageLimit(r.Limit)

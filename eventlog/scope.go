@@ -2,6 +2,7 @@ package eventlog
 
 import (
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // A Scope is a concurrency scope. The append is refused if a matching event was
@@ -63,7 +64,7 @@ func (e Expected) Length() uint64 { return e.next }
 // Check returns a [*countersign.MalformedError] or a [*countersign.LimitError] if the
 // scope is malformed.
 func (s Scope) Check() error {
-	if err := countersign.CheckText("scope label", s.Label, countersign.MaxIdentityBytes); err != nil {
+	if err := valid.Text("scope label", s.Label, countersign.MaxIdentityBytes); err != nil {
 		return err
 	}
 	for _, part := range []struct{ field, id string }{
@@ -83,7 +84,7 @@ func (s Scope) Check() error {
 	if s.Expected.kind == unset {
 		return &countersign.MalformedError{Field: "scope", Reason: "does not say what the caller has seen: set Expected to Seen or NoneYet"}
 	}
-	return countersign.CheckInteger("scope expected number", s.Expected.number)
+	return valid.Integer("scope expected number", s.Expected.number)
 }
 
 func checkEventTypes(field string, ids []string) error {

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // This file compares the code with the history.
@@ -94,7 +94,7 @@ func (f *Run) reasonToKeep(stored flowstore.Step) string {
 
 // takeName notes that the handler has used a name.
 func (f *Run) takeName(name string) error {
-	if err := countersign.CheckIdentityWithin("step's name", name, jobstep.MaxNameBytes); err != nil {
+	if err := valid.IdentityWithin("step's name", name, jobstep.MaxNameBytes); err != nil {
 		return f.holdForCode("it has a step named %.80q: %v", name, err)
 	}
 	if strings.HasPrefix(name, flowstore.ReservedPrefix) {

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/untyped"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -40,7 +41,7 @@ type Recipient interface{ address() flowstore.Ref }
 
 // check looks at the name, and at the type that value points to.
 func (g untypedSignal) check(value any) error {
-	if err := countersign.CheckIdentityWithin("signal's name", g.name, jobstep.MaxNameBytes); err != nil {
+	if err := valid.IdentityWithin("signal's name", g.name, jobstep.MaxNameBytes); err != nil {
 		return err
 	}
 	return checkStorable(untyped.TypeOf(value))

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/remedy"
 )
 
@@ -136,7 +137,6 @@ const (
 	OpConfigure        = "configure"         // ConfigureTrigger, and the requests that configure limits
 	OpExpireWorker     = "expire worker"     // ExpireWorker
 	OpPrune            = "prune"             // PruneOccurrences
-	OpRetry            = "retry"             // RetryQuarantined of a backend
 	OpRetryQuarantined = "retry quarantined" // RetryQuarantined of a remote client
 )
 
@@ -156,4 +156,4 @@ func (e *UnknownOutcomeError) Error() string {
 func (e *UnknownOutcomeError) Is(target error) bool { return target == countersign.ErrUnknownOutcome }
 
 // Unwrap returns the cause.
-func (e *UnknownOutcomeError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *UnknownOutcomeError) Unwrap() error { return errkind.Without(e.Err) }

@@ -2,11 +2,10 @@ package occurrence_test
 
 import (
 	"encoding/json"
-	"io/fs"
+	"os"
 	"testing"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/conformance"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -14,7 +13,7 @@ import (
 
 // Clients in other languages can compute the ids, so they never change.
 func TestIDsAreGolden(t *testing.T) {
-	data, err := fs.ReadFile(conformance.Golden(), "occurrence_ids.json")
+	data, err := os.ReadFile("../conformance/golden/occurrence_ids.json")
 	require.NoError(t, err)
 	var golden struct {
 		Occurrences []struct {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -19,7 +20,7 @@ type notYet struct {
 }
 
 func (e *notYet) Error() string { return fmt.Sprintf("not before %v: %v", e.delay, e.err) }
-func (e *notYet) Unwrap() error { return countersign.WithoutKind(e.err) }
+func (e *notYet) Unwrap() error { return errkind.Without(e.err) }
 
 // Is reports whether target is the error's kind: so metrics don't count a postponed occurrence as failed.
 func (e *notYet) Is(target error) bool {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/cron"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // Limits of schedules.
@@ -57,7 +58,7 @@ type Schedule struct {
 // Check returns the first error in the schedule.
 func (s Schedule) Check() error {
 	const prefix = len("schedule//2006-01-02T15:04:05Z")
-	if err := countersign.CheckIdentityWithin("schedule", s.ID, countersign.MaxIdentityBytes-prefix); err != nil {
+	if err := valid.IdentityWithin("schedule", s.ID, countersign.MaxIdentityBytes-prefix); err != nil {
 		return err
 	}
 	if _, err := cron.Parse(s.Cron, s.TimeZone); err != nil {

@@ -13,12 +13,3 @@ func queueOf(s countersign.Scope) countersign.Scope { return cmp.Or(s, countersi
 
 // checkQueue returns the first error in a scope that must be one queue.
 func checkQueue(s countersign.Scope) error { return queueOf(s).Check() }
-
-// CheckQueueOrStore returns the first error in a scope that is a queue, or an event store with all its queues. The zero scope is
-// [countersign.DefaultScope].
-func CheckQueueOrStore(s countersign.Scope) error {
-	if s.EventStore != "" && s.Namespace == "" && !s.Application {
-		return countersign.CheckIdentity("event store", s.EventStore)
-	}
-	return checkQueue(s)
-}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/jobstep"
 )
 
@@ -52,7 +53,7 @@ func (e *StepError) Error() string { return fmt.Sprintf("occurrence: step %.80q:
 func (e *StepError) Is(target error) bool { return target == countersign.ErrRefused }
 
 // Unwrap returns the cause.
-func (e *StepError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *StepError) Unwrap() error { return errkind.Without(e.Err) }
 
 // InDoubtError says that nobody knows yet whether the call of a step has happened. Return it from the handler: the job then waits for the
 // look-up or for an operator. The error matches [countersign.ErrRetryable].
@@ -78,4 +79,4 @@ func (e *InDoubtError) Error() string {
 func (e *InDoubtError) Is(target error) bool { return target == countersign.ErrRetryable }
 
 // Unwrap returns the cause.
-func (e *InDoubtError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *InDoubtError) Unwrap() error { return errkind.Without(e.Err) }

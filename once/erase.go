@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // An Eraser erases single answers. Every store of this library implements it; their transactions don't.
@@ -35,7 +36,7 @@ func (r EraseAnswer) Check() error {
 	if err := countersign.CheckIdentity("operator", r.Operator); err != nil {
 		return err
 	}
-	return countersign.CheckText("reason", r.Reason, audit.MaxReasonBytes)
+	return valid.Text("reason", r.Reason, audit.MaxReasonBytes)
 }
 
 // ErrErased is the cause of an [*UnreadableAnswerError] after [Eraser.EraseAnswer], or after retention has left only

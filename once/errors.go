@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/remedy"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
@@ -64,7 +65,7 @@ func (e *UnreadableAnswerError) Error() string {
 func (e *UnreadableAnswerError) Is(target error) bool { return target == countersign.ErrRefused }
 
 // Unwrap returns the cause.
-func (e *UnreadableAnswerError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *UnreadableAnswerError) Unwrap() error { return errkind.Without(e.Err) }
 
 // HandlerError is an error that the handler has returned. Nothing was written, and
 // the message may come again. It matches [countersign.ErrRetryable], whatever
@@ -83,7 +84,7 @@ func (e *HandlerError) Error() string {
 // Is matches [countersign.ErrRetryable], and what the handler's error matches except
 // for its kind.
 func (e *HandlerError) Is(target error) bool {
-	return target == countersign.ErrRetryable || errors.Is(countersign.WithoutKind(e.Err), target)
+	return target == countersign.ErrRetryable || errors.Is(errkind.Without(e.Err), target)
 }
 
 // As finds errors in the handler's error. It skips those by which [Do] says what

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // A Message is what a handler is asked to handle.
@@ -65,7 +66,7 @@ func (k Key) Check() error {
 	if err := countersign.CheckIdentity("message id", k.ID); err != nil {
 		return err
 	}
-	return countersign.CheckTime("time of publication", k.PublishedAt)
+	return valid.Time("time of publication", k.PublishedAt)
 }
 
 // MaxAnswerBytes is the greatest size of an answer as JSON.

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/search"
 	"github.com/countersign/countersign/ops/model"
@@ -91,9 +92,9 @@ func (f ActFilter) check() error {
 		return &countersign.MalformedError{Field: "until", Reason: "is before since"}
 	}
 	return cmp.Or(
-		countersign.CheckText("operator", f.Operator, countersign.MaxIdentityBytes),
-		countersign.CheckText("action", string(f.Action), countersign.MaxIdentityBytes),
-		countersign.CheckText("record", f.Record, audit.MaxReasonBytes),
+		valid.Text("operator", f.Operator, countersign.MaxIdentityBytes),
+		valid.Text("action", string(f.Action), countersign.MaxIdentityBytes),
+		valid.Text("record", f.Record, audit.MaxReasonBytes),
 		audit.ListActs{Since: f.Since, Until: f.Until, Limit: f.Limit}.Check(),
 	)
 }

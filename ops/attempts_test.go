@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
@@ -163,7 +164,7 @@ func TestCallInDoubtHasItsErrorEverywhere(t *testing.T) {
 func TestErrorOfACallIsBoundedAndIsText(t *testing.T) {
 	s, subject := newShopInDoubt(t, errors.New("begins\x00\xff"+strings.Repeat("<", 1<<20)+"ends"))
 	text := s.item(subject).Error
-	assert.NoError(t, countersign.CheckText("error", text, occurrence.MaxErrorBytes))
+	assert.NoError(t, valid.Text("error", text, occurrence.MaxErrorBytes))
 	assert.Regexp(t, `(?s)^begins.*ends$`, text)
 }
 

@@ -5,9 +5,8 @@ import (
 	"iter"
 	"strconv"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/internal/port/checkpoints"
 )
 
 // Moved is the type of the events in the feed.
@@ -22,7 +21,7 @@ const Moved = "owner-moved"
 // [github.com/countersign/countersign/eventlog.NewObserver]. A commit that becomes visible late gets a later number, so
 // none is missed. Numbers have gaps. You can filter by the source, and not append to it.
 func Feed() eventlog.Sequence {
-	return eventlog.Sequence{Namespace: countersign.Namespace{EventStore: reserved.FeedStore, Name: "owners"}, Name: eventlog.DefaultSequence}
+	return checkpoints.Feed()
 }
 
 // A Move says that an owner has reached a position.

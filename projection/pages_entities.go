@@ -140,14 +140,13 @@ func (p *entityPager) compute(ctx context.Context, b *checkpoints.Backlog, ended
 			ended <- struct{}{}
 		}()
 		runner.Call(ctx, eventlog.DefaultDeliveryTimeout, &c.err, func(context.Context) error {
-			steps, err := proof.NewProjector(b.Checkpoint)
+			steps, err := appendSteps(nil, b.Head.Owner, b.Records, p.facts)
 			if err != nil {
 				return err
 			}
-			if err := apply(steps, b.Head.Owner, b.Records, p.facts); err != nil {
+			if c.change.Checkpoint, err = proof.Project(b.Checkpoint, steps); err != nil {
 				return err
 			}
-			c.change.Checkpoint = steps.Checkpoint()
 			return c.change.Checkpoint.Validate()
 		})
 	}()

@@ -7,6 +7,9 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/internal/errkind"
+	"github.com/countersign/countersign/internal/port/checkpoints"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // MaxCheckpointBytes is the greatest size of a stored checkpoint: all ids and values of its entries together.
@@ -58,7 +61,7 @@ func checkName(name string) error {
 	if name == reservedName {
 		return &countersign.MalformedError{Field: "projection", Reason: "has a name that the store uses itself"}
 	}
-	return countersign.CheckIdentityWithin("projection", name, countersign.MaxIdentityBytes-len(observerPrefix))
+	return valid.IdentityWithin("projection", name, countersign.MaxIdentityBytes-len(checkpoints.ObserverPrefix))
 }
 
 // Progress is how far a projection has followed an owner.
@@ -96,7 +99,7 @@ func (r SaveCheckpoint) Check() error {
 	if err := (ReadProgress{Projection: r.Projection, Owner: r.Owner}).Check(); err != nil {
 		return err
 	}
-	if err := countersign.CheckInteger("fence", r.Fence); err != nil {
+	if err := valid.Integer("fence", r.Fence); err != nil {
 		return err
 	}
 	if len(r.Steps) > 0 {
@@ -123,7 +126,7 @@ func sizeOf(c proof.Checkpoint) (size int) {
 }
 
 func (r SaveCheckpoint) checkSteps() error {
-	if err := countersign.CheckInteger("position", r.From); err != nil {
+	if err := valid.Integer("position", r.From); err != nil {
 		return err
 	}
 	if r.Steps[0].Position != r.From+1 || !r.Checkpoint.Equal(proof.Checkpoint{}) {
@@ -144,7 +147,7 @@ func (r ReadLatest) Check() error {
 	if err := durable.CheckOwner(r.Owner); err != nil {
 		return err
 	}
-	return countersign.CheckInteger("position", r.After)
+	return valid.Integer("position", r.After)
 }
 
 // CheckpointConflictError says that somebody else has saved a checkpoint since it was read. Nothing was written.
@@ -176,4 +179,4 @@ func (e *UnknownOutcomeError) Error() string {
 func (e *UnknownOutcomeError) Is(target error) bool { return target == countersign.ErrUnknownOutcome }
 
 // Unwrap returns the cause.
-func (e *UnknownOutcomeError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *UnknownOutcomeError) Unwrap() error { return errkind.Without(e.Err) }

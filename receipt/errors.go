@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/errkind"
 )
 
 // UnknownReceiptError says that the effect has no receipt. It matches
@@ -36,7 +37,7 @@ func (e *UnsettledError) Error() string {
 func (e *UnsettledError) Is(target error) bool { return target == countersign.ErrRetryable }
 
 // Unwrap returns the cause.
-func (e *UnsettledError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *UnsettledError) Unwrap() error { return errkind.Without(e.Err) }
 
 // UnknownOutcomeError says that the receipt and its events may or may not have been
 // committed. Repeat the same request, or read the receipt. The error matches
@@ -54,7 +55,7 @@ func (e *UnknownOutcomeError) Error() string {
 func (e *UnknownOutcomeError) Is(target error) bool { return target == countersign.ErrUnknownOutcome }
 
 // Unwrap returns the cause.
-func (e *UnknownOutcomeError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *UnknownOutcomeError) Unwrap() error { return errkind.Without(e.Err) }
 
 // RefusesDelivery reports whether an error of this package means that this message can never
 // succeed: an id or a response is malformed, or an event breaks its schema. Then you can reject

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -63,4 +64,4 @@ func (e *LeaseExpiredError) Error() string {
 func (e *LeaseExpiredError) Is(target error) bool { return target == countersign.ErrRetryable }
 
 // Unwrap returns the error of the renewal.
-func (e *LeaseExpiredError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *LeaseExpiredError) Unwrap() error { return errkind.Without(e.Err) }

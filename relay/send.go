@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // MaxKeyBytes is the longest Key, and the longest ID, of a [Message].
@@ -98,13 +99,13 @@ func (m Message) check() error {
 	if err := countersign.CheckIdentity("kind", m.Kind); err != nil {
 		return err
 	}
-	if err := countersign.CheckText("key", m.Key, MaxKeyBytes); err != nil {
+	if err := valid.Text("key", m.Key, MaxKeyBytes); err != nil {
 		return err
 	}
-	if err := countersign.CheckText("id", m.ID, MaxKeyBytes); err != nil {
+	if err := valid.Text("id", m.ID, MaxKeyBytes); err != nil {
 		return err
 	}
-	if err := countersign.CheckText("tenant", m.Tenant, countersign.MaxIdentityBytes); err != nil {
+	if err := valid.Text("tenant", m.Tenant, countersign.MaxIdentityBytes); err != nil {
 		return err
 	}
 	return durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: m.Payload}.Check("payload")

@@ -8,6 +8,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/errkind"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // Limits and defaults.
@@ -252,7 +254,7 @@ func (r SettleEffects) Check() error {
 	if err := durable.CheckOwner(r.Owner); err != nil {
 		return err
 	}
-	if err := countersign.CheckInteger("epoch", r.Epoch); err != nil {
+	if err := valid.Integer("epoch", r.Epoch); err != nil {
 		return err
 	}
 	if n := len(r.Results); n > MaxEffects {
@@ -311,7 +313,7 @@ func (r ListEffects) Check() error {
 		return err
 	}
 	for _, id := range []string{r.ID, r.After} {
-		if err := countersign.CheckText("effect id", id, countersign.MaxIdentityBytes); err != nil {
+		if err := valid.Text("effect id", id, countersign.MaxIdentityBytes); err != nil {
 			return err
 		}
 	}
@@ -401,7 +403,7 @@ func (r ResolveParked) Check() error {
 	if err := countersign.CheckIdentity("operator", r.Operator); err != nil {
 		return err
 	}
-	return countersign.CheckText("reason", r.Reason, MaxErrorBytes)
+	return valid.Text("reason", r.Reason, MaxErrorBytes)
 }
 
 // LeaseLostError says that a relay does not hold the owner's effects any more: another one has claimed
@@ -441,4 +443,4 @@ func (e *UnknownOutcomeError) Error() string {
 func (e *UnknownOutcomeError) Is(target error) bool { return target == countersign.ErrUnknownOutcome }
 
 // Unwrap returns the cause.
-func (e *UnknownOutcomeError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *UnknownOutcomeError) Unwrap() error { return errkind.Without(e.Err) }

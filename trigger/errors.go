@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 )
 
 // SchemaError says that a schema can't be used: it is not a valid JSON schema of a supported
@@ -24,7 +25,7 @@ func (e *SchemaError) Is(target error) bool {
 }
 
 // Unwrap returns the cause.
-func (e *SchemaError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *SchemaError) Unwrap() error { return errkind.Without(e.Err) }
 
 // ComplianceError says that a schema has compliance metadata: the keyword "compliance". That keyword asks for
 // encryption, but payloads are stored as plain text. Remove it. To erase a payload's personal data later, give its job
@@ -54,4 +55,4 @@ func (e *UnknownOutcomeError) Error() string {
 func (e *UnknownOutcomeError) Is(target error) bool { return target == countersign.ErrUnknownOutcome }
 
 // Unwrap returns the cause.
-func (e *UnknownOutcomeError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+func (e *UnknownOutcomeError) Unwrap() error { return errkind.Without(e.Err) }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonschema"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // Limits of one registration.
@@ -91,7 +92,7 @@ func (r RegisterTriggers) Check() error {
 			return &countersign.MalformedError{Field: "triggers", Reason: fmt.Sprintf("name %.80q twice", t.ID)}
 		}
 		known[t.ID] = true
-		if err := countersign.CheckIdentityWithin("trigger's name", cmp.Or(t.Name, "-"), MaxNameBytes); err != nil {
+		if err := valid.IdentityWithin("trigger's name", cmp.Or(t.Name, "-"), MaxNameBytes); err != nil {
 			return err
 		}
 		if size += len(t.Schema); size > maxRegistrationBytes {

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/transitions"
 )
 
 type transition struct {
@@ -18,7 +19,7 @@ type transition struct {
 // allowed are the transitions, by state and event.
 var allowed = func() map[transition][]ack.State {
 	all := map[transition][]ack.State{}
-	for _, t := range ack.Transitions() {
+	for _, t := range transitions.All() {
 		at := transition{t.From, t.Event}
 		all[at] = append(all[at], t.To)
 	}
@@ -350,18 +351,4 @@ func rejectHandoff(r *ack.Record, reason string) {
 
 func confirm(r *ack.Record, evidence string, now time.Time) {
 	r.State, r.Evidence, r.EvidencedAt, r.Unanswered, r.Doubtful, r.Denied = ack.EffectConfirmed, evidence, now, false, false, false
-}
-
-// MissingField returns what a record needs in its state and doesn't have, or nothing.
-func MissingField(r ack.Record) string {
-	proved := r.State == ack.EffectConfirmed || r.State == ack.AcknowledgmentPending || r.State == ack.Acknowledged
-	switch {
-	case proved && r.Evidence == "":
-		return "evidence"
-	case proved && r.State != ack.EffectConfirmed && r.Reference == "":
-		return "a reference to the local commit"
-	case r.Owner == "" && !r.LeaseUntil.IsZero():
-		return "an owner of its reservation"
-	}
-	return ""
 }

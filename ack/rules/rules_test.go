@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/ack/rules"
+	"github.com/countersign/countersign/internal/transitions"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -19,7 +20,7 @@ func TestRandomHistoriesFollowTheTable(t *testing.T) {
 	const seed = 1
 	g := rand.New(rand.NewPCG(seed, 1))
 	table, seen, possible := map[string]bool{}, map[string]bool{}, map[ack.State][]ack.Event{}
-	for _, tr := range ack.Transitions() {
+	for _, tr := range transitions.All() {
 		table[fmt.Sprint(tr.From, " ", tr.Event, " ", tr.To)] = true
 		possible[tr.From] = append(possible[tr.From], tr.Event)
 	}
@@ -60,7 +61,7 @@ func TestRandomHistoriesFollowTheTable(t *testing.T) {
 			require.True(t, table[step], "%s is not in the table", step)
 			seen[step] = true
 			require.GreaterOrEqual(t, known.FencingVersion, before.FencingVersion)
-			require.Empty(t, rules.MissingField(*known), "%+v", known)
+			require.Empty(t, transitions.MissingField(*known), "%+v", known)
 			known.AsOf = now
 			if d := ack.Decide(*known); d.Acknowledge {
 				require.NotEmpty(t, known.Evidence)

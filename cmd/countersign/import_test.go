@@ -62,7 +62,7 @@ func TestImportTakesFilesAsTheyAreSaved(t *testing.T) {
 	_, err := zip.Write([]byte(export))
 	require.NoError(t, errors.Join(err, zip.Close()))
 	for name, content := range map[string][]byte{
-		"no newline": []byte(strings.TrimSpace(export)), "crlf": []byte(crlf + "\r\n"), "mark": []byte("\ufeff" + crlf), "gzip": zipped.Bytes(),
+		"no newline": []byte(strings.TrimSpace(export)), "crlf": []byte(crlf + "\r\n"), "mark": []byte("\ufeff" + crlf),
 		"little": inUTF16(binary.LittleEndian, crlf), "big": inUTF16(binary.BigEndian, export),
 	} {
 		require.NoError(t, os.WriteFile(name, content, 0o600))
@@ -72,10 +72,11 @@ func TestImportTakesFilesAsTheyAreSaved(t *testing.T) {
 		assert.Equal(t, export, again, name)
 	}
 	for name, content := range map[string][]byte{
-		"latin-1": []byte(strings.ReplaceAll(unescaped, "é", "\xe9")), "half a character": append(inUTF16(binary.LittleEndian, export), 0), "half zipped": zipped.Bytes()[:zipped.Len()-4],
+		"latin-1": []byte(strings.ReplaceAll(unescaped, "é", "\xe9")), "half a character": append(inUTF16(binary.LittleEndian, export), 0), "gzip": zipped.Bytes(),
 	} {
-		code, _, _ := runCommand(t, string(content), "import", "-dry-run")
+		code, _, errs := runCommand(t, string(content), "import", "-dry-run")
 		assert.Equal(t, exitError, code, name)
+		assert.Contains(t, errs, "line ", name)
 	}
 }
 
@@ -84,9 +85,10 @@ func TestArgumentsOfImport(t *testing.T) {
 	export := oddExport(t)
 	require.NoError(t, os.WriteFile("dump", []byte(export), 0o600))
 	for i, c := range []struct{ environment, in, line string }{
-		{"", "", "NEW dump"}, {"", "", "dump NEW"}, {"NEW", "", "dump"}, {"", export, "NEW -"}, {"source.db", export, "NEW"},
+		{"", "", "NEW dump"}, {"NEW", "", "dump"}, {"", export, "NEW -"}, {"", export, "NEW"},
+		{"source.db", export, "NEW"},
 	} {
-		name := fmt.Sprint("new-", i)
+		name := fmt.Sprint("new-", i, ".db")
 		t.Setenv(commonVariable, strings.ReplaceAll(c.environment, "NEW", name))
 		code, _, errs := runCommand(t, c.in, strings.Fields("import "+strings.ReplaceAll(c.line, "NEW", name))...)
 		require.Zero(t, code, "%s: %s", c.line, errs)
@@ -94,7 +96,7 @@ func TestArgumentsOfImport(t *testing.T) {
 		assert.Equal(t, export, again, c.line)
 	}
 	t.Setenv(commonVariable, "never.db")
-	for line, want := range map[string]string{"never.db typo": "no such file", "typo.jsonl": "no such file", "source.db dump": "not empty", "never.db source.db": "line 1"} {
+	for line, want := range map[string]string{"never.db typo": "no such file", "typo.jsonl": "no such file", "source.db dump": "not empty", "never.db source.db": "line 1", "dump source.db": "not a database"} {
 		code, _, errs := runCommand(t, "", strings.Fields("import "+line)...)
 		assert.Equal(t, exitError, code, line)
 		assert.Contains(t, errs, want, line)
@@ -108,14 +110,10 @@ func TestArgumentsOfImport(t *testing.T) {
 func TestDamagedFileChangesNothing(t *testing.T) {
 	inEmptyFolder(t)
 	export := oddExport(t)
-	var zipped bytes.Buffer
-	zip := gzip.NewWriter(&zipped)
-	_, err := zip.Write([]byte(export))
-	require.NoError(t, errors.Join(err, zip.Close()))
 	code, _, errs := runCommand(t, "", "migrate", "copy.db")
 	require.Zero(t, code, errs)
 	_, before, _ := runCommand(t, "", "export", "copy.db")
-	for name, content := range map[string][]byte{"cut off": []byte(export[:len(export)-5]), "half zipped": zipped.Bytes()[:zipped.Len()-4]} {
+	for name, content := range map[string][]byte{"cut off": []byte(export[:len(export)-5]), "half a character": append(inUTF16(binary.LittleEndian, export), 0)} {
 		require.NoError(t, os.WriteFile("damaged", content, 0o600))
 		code, _, _ := runCommand(t, "", "import", "copy.db", "damaged")
 		assert.Equal(t, exitError, code, name)

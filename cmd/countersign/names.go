@@ -12,8 +12,6 @@ type names struct{ patience time.Duration }
 
 func (names) IsDatabase(arg string) bool { return builtin.IsDatabase(arg) }
 
-func (names) IsFile(arg string) bool { return builtin.IsSQLiteFile(arg) }
-
 func (names) HasPassword(text, _ string) bool {
 	return builtin.IsServer(text) && (connstring.HasPasswordInURL(text) || connstring.HasPasswordSetting(text))
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // fingerprint is the common part of the three fingerprint types.
@@ -145,7 +146,7 @@ func FingerprintLatest(owner string, position uint64, latest durable.Payload) (L
 	if err := durable.CheckOwner(owner); err != nil {
 		return LatestFingerprint{}, err
 	}
-	if err := countersign.CheckInteger("position", position); err != nil {
+	if err := valid.Integer("position", position); err != nil {
 		return LatestFingerprint{}, err
 	}
 	if err := latest.Check("latest state"); err != nil {

@@ -40,7 +40,7 @@ type Step struct {
 // at the wrong position, or its fact doesn't fit the entities, it is a
 // [*ProjectionError]. The result shares no memory with the arguments.
 func Project(from Checkpoint, suffix []Step) (Checkpoint, error) {
-	p, err := NewProjector(from)
+	p, err := newProjector(from)
 	if err != nil {
 		return Checkpoint{}, err
 	}
@@ -52,22 +52,20 @@ func Project(from Checkpoint, suffix []Step) (Checkpoint, error) {
 	return p.Checkpoint(), nil
 }
 
-// A Projector applies steps one at a time, for a history that you read in pages. Its
-// memory grows with the number of entities and not with the history. The zero Projector
-// starts at the beginning. It is not safe for concurrent use.
-type Projector struct {
+// A projector applies steps one at a time. Its memory grows with the number of entities, and not with the history.
+type projector struct {
 	through uint64
 	version uint64
 	values  map[string]string // by entity id
 }
 
-// NewProjector returns a projector that continues from a checkpoint. If that is
+// newProjector returns a projector that continues from a checkpoint. If that is
 // corrupt, the error is a [*CorruptCheckpointError].
-func NewProjector(from Checkpoint) (*Projector, error) {
+func newProjector(from Checkpoint) (*projector, error) {
 	if err := from.Validate(); err != nil {
 		return nil, err
 	}
-	p := &Projector{through: from.Through, version: from.ProjectionVersion, values: make(map[string]string, len(from.Entries))}
+	p := &projector{through: from.Through, version: from.ProjectionVersion, values: make(map[string]string, len(from.Entries))}
 	for _, e := range from.Entries {
 		p.values[e.EntityID] = e.Value
 	}
@@ -75,20 +73,14 @@ func NewProjector(from Checkpoint) (*Projector, error) {
 }
 
 // Through returns the position of the last step.
-func (p *Projector) Through() uint64 {
-	if p == nil {
-		return 0
-	}
+func (p *projector) Through() uint64 {
 	return p.through
 }
 
 // Apply applies the step at the next position. It returns a [*ProjectionError] and
 // changes nothing if the step is at another position, if its fact is malformed, if it
 // creates an entity that exists, or if it amends or retracts one that doesn't.
-func (p *Projector) Apply(s Step) error {
-	if p == nil {
-		return &countersign.MalformedError{Field: "projector", Reason: "is nil"}
-	}
+func (p *projector) Apply(s Step) error {
 	if err := p.check(s); err != nil {
 		return err
 	}
@@ -109,7 +101,7 @@ func (p *Projector) Apply(s Step) error {
 }
 
 // check returns a [*ProjectionError] if the step can't be applied.
-func (p *Projector) check(s Step) error {
+func (p *projector) check(s Step) error {
 	refused := func(reason ProjectionReason, format string, args ...any) error {
 		return &ProjectionError{Position: s.Position, Reason: reason, Detail: fmt.Sprintf(format, args...)}
 	}
@@ -150,10 +142,7 @@ func (p *Projector) check(s Step) error {
 
 // Checkpoint returns the current checkpoint. Its entries are never nil, and later steps
 // don't change them.
-func (p *Projector) Checkpoint() Checkpoint {
-	if p == nil {
-		p = &Projector{}
-	}
+func (p *projector) Checkpoint() Checkpoint {
 	c := Checkpoint{Through: p.through, ProjectionVersion: p.version, Entries: make([]Entry, 0, len(p.values))}
 	for _, id := range slices.Sorted(maps.Keys(p.values)) {
 		c.Entries = append(c.Entries, Entry{EntityID: id, Value: p.values[id]})

@@ -149,50 +149,16 @@ func TestCheckpointValidate(t *testing.T) {
 	}
 }
 
-func TestProjectorStaysWhereItWasAfterAnError(t *testing.T) {
-	var p proof.Projector // the zero projector is at the beginning
-	for _, s := range steps(1, create("a", "1"), create("b", "2")) {
-		if err := p.Apply(s); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want := p.Checkpoint()
-	for _, s := range []proof.Step{{Position: 2}, {Position: 4}, {Position: 3, Fact: create("a", "2")}, {Position: 3, Fact: amend("c", "2")}} {
-		if err := p.Apply(s); err == nil {
-			t.Fatalf("%+v was accepted", s)
-		}
-		if got := p.Checkpoint(); !got.Equal(want) {
-			t.Errorf("after %+v: got %+v, expected %+v", s, got, want)
-		}
-	}
-	if err := p.Apply(proof.Step{Position: 3, Fact: retract("a")}); err != nil {
-		t.Errorf("the next step is refused: %v", err)
-	}
-}
-
 func TestProjectSharesNoMemory(t *testing.T) {
 	from := checkpoint(1, 1, proof.Entry{EntityID: "a", Value: "1"})
 	suffix := steps(2, amend("a", "2"))
-	p, err := proof.NewProjector(from)
+	got, err := proof.Project(from, suffix)
 	if err != nil {
 		t.Fatal(err)
 	}
-	from.Entries[0].Value = "changed"
-	if got := p.Checkpoint().Entries[0].Value; got != "1" {
-		t.Errorf("the projector follows its checkpoint: %q", got)
-	}
-	before := p.Checkpoint()
-	if err := p.Apply(suffix[0]); err != nil {
-		t.Fatal(err)
-	}
 	suffix[0].Fact.Value = "changed"
-	after := p.Checkpoint()
-	if before.Entries[0].Value != "1" || after.Entries[0].Value != "2" {
-		t.Errorf("before %+v, after %+v", before, after)
-	}
-	after.Entries[0].Value = "changed"
-	if got := p.Checkpoint().Entries[0].Value; got != "2" {
-		t.Errorf("the projector follows a checkpoint that it gave away: %q", got)
+	if from.Entries[0].Value != "1" || got.Entries[0].Value != "2" {
+		t.Errorf("before %+v, after %+v", from, got)
 	}
 }
 
@@ -287,12 +253,8 @@ func fold(c proof.Checkpoint, s proof.Step) (proof.Checkpoint, bool) {
 	return next, true
 }
 
-func TestProjectorFollowsThePlainFold(t *testing.T) {
+func TestProjectFollowsThePlainFold(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		p, err := proof.NewProjector(proof.Checkpoint{})
-		if err != nil {
-			t.Fatal(err)
-		}
 		var want proof.Checkpoint
 		for range rapid.IntRange(0, 30).Draw(t, "length") {
 			s := proof.Step{Position: want.Through + uint64(rapid.SampledFrom([]int{1, 1, 1, 1, 1, 0, 2}).Draw(t, "ahead"))}
@@ -302,15 +264,15 @@ func TestProjectorFollowsThePlainFold(t *testing.T) {
 					s.Fact.Value = rapid.SampledFrom([]string{"", "1", "2"}).Draw(t, "value")
 				}
 			}
+			got, err := proof.Project(want, []proof.Step{s})
 			var fits bool
-			want, fits = fold(want, s)
-			if err := p.Apply(s); (err == nil) != fits {
+			if want, fits = fold(want, s); (err == nil) != fits {
 				t.Fatalf("%+v %+v: %v, expected to fit: %v", s, s.Fact, err, fits)
 			}
-			if got := p.Checkpoint(); !got.Equal(want) || p.Through() != want.Through {
+			if fits && !got.Equal(want) {
 				t.Fatalf("after %+v: got %+v, expected %+v", s, got, want)
 			}
-			if err := p.Checkpoint().Validate(); err != nil {
+			if err := got.Validate(); err != nil {
 				t.Fatal(err)
 			}
 		}

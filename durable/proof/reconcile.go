@@ -219,7 +219,7 @@ func RepairIntent(r Report, p durable.Payload) durable.Intent {
 // projection's position, it compares the two.
 type comparison struct {
 	owner    string
-	rebuild  *Projector
+	rebuild  *projector
 	observed Checkpoint
 	at       AtOwnThrough
 	first    *Difference
@@ -229,7 +229,7 @@ func newComparison(owner string, base, observed Checkpoint) (*comparison, error)
 	if err := durable.CheckOwner(owner); err != nil {
 		return nil, err
 	}
-	rebuild, err := NewProjector(base)
+	rebuild, err := newProjector(base)
 	if err != nil {
 		return nil, fmt.Errorf("base: %w", err)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/broker/receiving"
+	"github.com/countersign/countersign/internal/errkind"
 )
 
 // HasStore reports whether a source is called by [ack.Once] or a gate. They keep the body of a rejected message in their store if the
@@ -54,7 +55,7 @@ func KeepInStore(ctx context.Context, refusal error) error {
 		return refusal
 	}
 	if err := keep(ctx, refusal); err != nil {
-		return errors.Join(refusal, countersign.WithoutKind(err))
+		return errors.Join(refusal, errkind.Without(err))
 	}
 	return nil
 }

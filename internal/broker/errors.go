@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/relay"
 )
 
@@ -53,4 +54,4 @@ type causedError struct {
 
 func (e *causedError) Error() string { return e.text }
 
-func (e *causedError) Unwrap() []error { return []error{e.kind, countersign.WithoutKind(e.cause)} }
+func (e *causedError) Unwrap() []error { return []error{e.kind, errkind.Without(e.cause)} }

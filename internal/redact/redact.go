@@ -131,7 +131,7 @@ func causesOf(err error) []error {
 		return []error{cause}
 	}
 	var hidden error
-	if masked, ok := err.(interface{ As(any) bool }); ok && masked.As(&hidden) { // see countersign.WithoutKind
+	if masked, ok := err.(interface{ As(any) bool }); ok && masked.As(&hidden) { // see errkind.Without
 		return []error{hidden}
 	}
 	return nil

@@ -68,7 +68,7 @@ func kindNamed(word string) string {
 }
 
 func (c *call) isKind(arg string) bool {
-	return slices.Contains(firstKinds, arg) || isSubject(arg) || (kindNamed(arg) != "" && !c.names.IsFile(arg))
+	return slices.Contains(firstKinds, arg) || isSubject(arg) || (kindNamed(arg) != "" && !isDataFile(arg))
 }
 
 // otherStates are words that people know from elsewhere.

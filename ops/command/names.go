@@ -1,7 +1,6 @@
 package command
 
 import (
-	"io"
 	"os"
 	"regexp"
 	"strconv"
@@ -23,29 +22,8 @@ var (
 	hasNetwork = regexp.MustCompile(`\w\(.*\)/`).MatchString
 )
 
-func (n anyNames) IsDatabase(arg string) bool {
-	return strings.Contains(arg, "://") || connstring.HasPassword(arg) || hasNetwork(arg) || n.IsFile(arg)
-}
-
-// IsFile takes each file for a database, except an export, and a program that has the name of a trigger.
-func (anyNames) IsFile(arg string) bool {
-	info, err := os.Stat(arg)
-	if err != nil || !info.Mode().IsRegular() || hasExportExtension(arg) {
-		return false
-	}
-	file, err := os.Open(arg)
-	if err != nil {
-		return true // opening it as a database says why not
-	}
-	defer func() { _ = file.Close() }() // it was only read
-	first, _ := io.ReadAll(io.LimitReader(file, 4))
-	// JSON, gzip and the byte order marks; then scripts, and the programs of Linux and macOS.
-	for _, magic := range []string{"{", string(gzipMagic), "\xef\xbb\xbf", "\xff\xfe", "\xfe\xff", "#!", "\x7fELF", "\xcf\xfa\xed\xfe"} {
-		if strings.HasPrefix(string(first), magic) {
-			return false
-		}
-	}
-	return true
+func (anyNames) IsDatabase(arg string) bool {
+	return strings.Contains(arg, "://") || connstring.HasPassword(arg) || hasNetwork(arg)
 }
 
 func (anyNames) HasPassword(text, database string) bool {
@@ -74,3 +52,10 @@ func (n anyNames) Hide(text, name string) string {
 }
 
 func (anyNames) Patience(string) time.Duration { return commandhook.Patience }
+
+// isDataFile reports whether an argument names a file, which can be a database. A program does not count, because a
+// service often has the name of one of its job kinds.
+func isDataFile(arg string) bool {
+	info, err := os.Stat(arg)
+	return err == nil && info.Mode().IsRegular() && info.Mode()&0o111 == 0
+}

@@ -151,9 +151,6 @@ func (c *call) takeDatabase() (err error) {
 	if isBulk {
 		least = 0
 	}
-	if c.takesFile && len(c.args) == 2 && c.isExport(c.args[0]) && !c.isExport(c.args[1]) {
-		slices.Reverse(c.args)
-	}
 	if c.hasDatabaseArgument(least) {
 		c.database = c.args[0]
 		c.args = c.args[1:]
@@ -181,13 +178,13 @@ func (c *call) hasDatabaseArgument(least int) bool {
 	}
 	first := c.args[0]
 	switch {
-	case c.takesFile: // a new file is the target, whatever the environment says
-		return len(c.args) > 1 || !c.isExport(first)
+	case c.takesFile && len(c.args) == 1: // it is the file, if the command can do without another database
+		return c.names.IsDatabase(first) || (c.database == "" && !c.dryRun && first != standardInput)
 	case c.own != nil && c.own(c, first):
 		return false
 	case c.database == "":
 		return true
-	case len(c.args) == 1 && c.most > 0 && !c.names.IsDatabase(first): // such as the name of a trigger
+	case len(c.args) == 1 && c.most > 0 && !c.names.IsDatabase(first) && !isDataFile(first): // such as the name of a trigger
 		return false
 	}
 	return len(c.args) > least

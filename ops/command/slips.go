@@ -74,7 +74,7 @@ func (c *call) checkWords() error {
 		if arg == countersign.JobSubject+"/" {
 			return c.misused("the argument job/ has no id: give it one, or leave it out")
 		}
-		if name := c.resembledFlag(arg); name != "" && !c.names.IsFile(arg) {
+		if name := c.resembledFlag(arg); name != "" && !isDataFile(arg) {
 			return c.misused(fmt.Sprintf("an argument looks like the flag -%s: type that flag with a plain hyphen", name))
 		}
 	}
@@ -143,7 +143,7 @@ func (c *call) checkLostDatabase() error {
 	for _, f := range c.freeTexts() {
 		// For another backend, any URL can be a database. A reason is often the URL of a ticket.
 		isBuiltinName := c.program.isBuiltin() && c.names.IsDatabase(f.value) && !strings.Contains(f.value, " ")
-		if (isBuiltinName || c.names.IsFile(f.value)) && !isEmptyFile(f.value) {
+		if (isBuiltinName || isDataFile(f.value)) && !isEmptyFile(f.value) {
 			return c.lacksValue(f, "a database")
 		}
 	}

@@ -31,7 +31,7 @@ var (
 
 // isRecord reports whether an argument names a record, and so is not the database.
 func (c *call) isRecord(arg string) bool {
-	return isSubject(arg) || isJobID(arg) && !c.names.IsFile(arg)
+	return isSubject(arg) || isJobID(arg) && !isDataFile(arg)
 }
 
 // isSubject is for the commands that take no other name of a record.

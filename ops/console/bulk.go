@@ -46,7 +46,7 @@ type progress struct {
 	PreviewedAt            time.Time // by the store's clock
 	ActsReadUntil          time.Time `json:",omitzero"` // so that no batch reads the acts of all earlier batches again
 	Done, Changed, Refused int
-	LeftAlone              []leftAlone `json:"Explained"` // the first that were changed or refused; "LeftAlone" has another type in older forms
+	LeftAlone              []leftAlone // the first that were changed or refused
 	Remaining              []ops.Item
 	UndoRisk               undoRisk `json:",omitzero"`
 }

@@ -73,7 +73,7 @@ func stuckInAPIWords(g *group, stuck int) string {
 	case stuck == 0:
 		return ""
 	case g.Kind == ops.RelayPlace:
-		return g.count(stuck, "effect is parked", "effects are parked") // the test of a released example looks for these words
+		return g.count(stuck, "effect is parked", "effects are parked")
 	case g.Kind == ops.GatePlace:
 		return g.count(stuck, "delivery needs a decision", "deliveries need a decision")
 	}

@@ -22,7 +22,10 @@ type outcomeForm struct {
 }
 
 func outcomeFormOf(r *request) outcomeForm {
-	round, _ := strconv.Atoi(r.PostForm.Get("round")) // the form of an older release has none
+	round, err := strconv.Atoi(r.PostForm.Get("round"))
+	if err != nil {
+		return outcomeForm{} // without its round, the outcome could go to another one
+	}
 	return outcomeForm{Round: round, Step: r.PostForm.Get("step"), Kind: r.PostForm.Get("outcome"), Value: pasted.JSON(r.PostForm.Get("value"))}
 }
 

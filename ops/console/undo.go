@@ -40,9 +40,9 @@ const outdatedToken = "outdated"
 // A flow's token shows an undo only after the flow's next run, so the function looks in the audit log. It replaces the
 // Seen of such items, which then count as changed. It returns the time up to which it has read the log.
 //
-// It does nothing for other actions, or for the form of an older release, which has no such time.
+// It does nothing for other actions. Without a known time, every undo in the log counts.
 func (s operatorStore) outdateUndone(ctx context.Context, action ops.Action, known time.Time, items []ops.Item) (time.Time, error) {
-	if action != ops.Abort || known.IsZero() {
+	if action != ops.Abort {
 		return known, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)

@@ -16,9 +16,9 @@ const (
 	ToClient Direction = "to client"
 )
 
-// LongestPattern is the length in bytes up to which a pattern is found even if it is
+// longestPattern is the length in bytes up to which a pattern is found even if it is
 // split between two reads. A longer pattern is found only within one read.
-const LongestPattern = 1 << 10
+const longestPattern = 1 << 10
 
 // A Fault waits for matching data on any connection and then strikes once. It is safe
 // for concurrent use.

@@ -114,7 +114,7 @@ func (l *link) pump(d Direction, from, to *net.TCPConn) {
 				return
 			}
 			before = append(before, chunk...)
-			before = append(before[:0], before[max(0, len(before)-LongestPattern):]...)
+			before = append(before[:0], before[max(0, len(before)-longestPattern):]...)
 		}
 		if err != nil {
 			l.ended(d, to)

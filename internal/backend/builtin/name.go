@@ -3,7 +3,6 @@ package builtin
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -75,29 +74,13 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// IsSQLiteFile reports whether a file exists that is or can become a SQLite database. A folder or a program with the name of a trigger is none.
-func IsSQLiteFile(path string) bool {
-	info, err := os.Stat(path)
-	if err != nil || !info.Mode().IsRegular() {
-		return false
-	}
-	file, err := os.Open(path)
-	if err != nil {
-		return true // opening it as a database says why not
-	}
-	defer func() { _ = file.Close() }() // it was only read
-	const magic = "SQLite format 3"
-	first, _ := io.ReadAll(io.LimitReader(file, int64(len(magic))))
-	return len(first) == 0 || string(first) == magic
-}
-
-// IsDatabase reports whether an argument can only be the database.
+// IsDatabase reports whether an argument has the form of a database's name.
 func IsDatabase(arg string) bool {
 	hasSeveralKeywords := connstring.IsPostgres(arg) && strings.Count(arg, "=") > 1                               // "user=42" can be an id
 	isFileURL := (sqliteScheme.MatchString(arg) || strings.HasPrefix(arg, "file:")) && strings.Contains(arg, "/") // "file:upload" can be a trigger
 	isURL := postgresScheme.MatchString(arg) || mongoScheme.MatchString(arg) || isFileURL
 	hasExtension := slices.Contains([]string{".db", ".db3", ".sqlite", ".sqlite3"}, filepath.Ext(FilePath(arg)))
-	return isURL || hasSeveralKeywords || hasExtension || IsSQLiteFile(FilePath(arg))
+	return isURL || hasSeveralKeywords || hasExtension
 }
 
 // CheckFile says plainly why there is no SQLite file at a path. If it may be created, its folder must exist, and

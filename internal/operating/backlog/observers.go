@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/projection"
 )
 
@@ -49,7 +50,7 @@ func observerPlace(o eventlog.ObserverStatus, detail port.Detail) Place {
 		Since:    detail.Since,
 		Oldest:   detail.Oldest,
 	}
-	if projection.IsKey(o.Key) {
+	if checkpoints.IsProjection(o.Key) {
 		p.Kind = Projection
 		p.Name = strings.TrimPrefix(p.Name, ProjectionPrefix)
 	}

@@ -22,9 +22,6 @@ type Names interface {
 	// IsDatabase reports whether an argument can only be the database.
 	IsDatabase(arg string) bool
 
-	// IsFile reports whether an argument is an existing file that is or can become a database.
-	IsFile(arg string) bool
-
 	// HasPassword reports whether a text, such as the value of a flag, is a connection string with a password. database is the one
 	// that the command works on.
 	HasPassword(text, database string) bool

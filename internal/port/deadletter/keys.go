@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // The results of this file's functions are stored format.
@@ -21,7 +22,7 @@ func IsOfNewJob(key string) bool { return strings.HasPrefix(key, NewJobsPrefix) 
 
 // ShortID returns an id of a broker or a sender as a key of the ledger has it.
 func ShortID(id string) string {
-	if countersign.CheckIdentityWithin("", id, countersign.MaxIdentityBytes/2) == nil {
+	if valid.IdentityWithin("", id, countersign.MaxIdentityBytes/2) == nil {
 		return id
 	}
 	sum := sha256.Sum256([]byte(id))

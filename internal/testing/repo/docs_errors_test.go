@@ -106,7 +106,7 @@ func TestErrorReferenceIsGenerated(t *testing.T) {
 			rows[qualified] = []string{"`" + qualified + "`", kind, meaning}
 		}
 	}
-	require.Subset(t, slices.Collect(maps.Keys(rows)), []string{"once.RefusedError", "flow.ErrTimeout", "eventlog.NotQuarantinedError"})
+	require.Subset(t, slices.Collect(maps.Keys(rows)), []string{"once.RefusedError", "flow.ErrTimeout"})
 	var sorted [][]string
 	for _, name := range slices.Sorted(maps.Keys(rows)) {
 		sorted = append(sorted, rows[name])

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/idempotency"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -38,7 +39,7 @@ type host = durable.Host[int, int, int]
 var zeros = []any{
 	(*host)(nil), &host{}, durable.NewHost(nil, durable.Machine[int, int, int]{}, nil),
 	(*eventlog.Observer)(nil), &eventlog.Observer{}, (*eventlog.Client)(nil), &eventlog.Client{}, eventlog.NewClient(nil, eventlog.Sequence{}),
-	(*proof.Projector)(nil), &proof.Projector{}, (*proof.HistoryHasher)(nil), &proof.HistoryHasher{},
+	(*proof.HistoryHasher)(nil), &proof.HistoryHasher{},
 	&memory.Store{}, &memory.Tx{}, &sqlite.Store{}, &sqlite.Tx{}, &postgres.Store{}, &postgres.Tx{}, postgres.SQLStore{}, &mongo.Store{}, &mongo.Tx{},
 	(*countersign.Settlement)(nil), &sqlitedb.Store{}, &sqlitedb.Tx{},
 	(*relay.Relay)(nil), &relay.Relay{}, relay.New(nil, nil, relay.Options{}), (*relay.HTTPPublisher)(nil), &relay.HTTPPublisher{},
@@ -50,7 +51,7 @@ var zeros = []any{
 
 // functions are those that take what can be nil.
 var functions = []any{
-	durable.Recover, durable.History, durable.Types[any], proof.ReconcileOwner, proof.NewHistoryHasher, proof.NewProjector, proof.Project, proof.Reconcile, proof.CertifyReplay,
+	durable.Recover, durable.History, durable.Types[any], proof.ReconcileOwner, proof.NewHistoryHasher, proof.Project, proof.Reconcile, proof.CertifyReplay,
 	durable.RefusesDelivery, durable.NotYet, proof.RepairIntent, proof.FingerprintHistory,
 	eventlog.NewObserver, eventlog.NewTxObserver[*memory.Tx], eventlog.WaitObserved, eventlog.Events, eventlog.Follow,
 	eventlog.NewTxPageObserver[*memory.Tx], eventlog.WaitCaughtUp,
@@ -62,7 +63,7 @@ var functions = []any{
 	memory.Open, memory.OpenWith, sqlite.Open, sqlite.OpenReadOnly, sqlite.New, sqlite.Migrate, sqlite.Classify,
 	sqlitedb.Open, sqlitedb.OpenReadOnly, sqlitedb.New, sqlitedb.Migrate, sqlitedb.Classify,
 	postgres.New, postgres.Migrate, postgres.Classify, mongo.Open, mongo.New, mongo.Migrate, mongo.Classify,
-	countersign.KindOf, countersign.WithoutKind,
+	countersign.KindOf, errkind.Without,
 	retention.Run, retention.PruneAll, relay.New, relay.NewTx[*memory.Tx], relay.Rejected, relay.Never,
 	ack.NewGate, ack.Once[int, *memory.Tx], ack.Atomic[*memory.Tx], ack.Jobs, ack.JobsOf[int], ack.Resolve, ack.LookUpEffect, ack.NotDone, ack.NotReached, ack.Never, ack.Decide, ack.FingerprintOf,
 	flow.Tx[int, *memory.Tx], flow.Step[int], flow.Call[int], flow.Sleep, flow.WaitAll[int], flow.Since, flow.Removed, flow.Check, flow.IsFinal,

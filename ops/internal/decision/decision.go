@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
@@ -182,7 +183,7 @@ func CheckForAll(d model.Decision, n int) error {
 	case d.Action == model.Signal && n > 1 && d.SignalID == "":
 		return &countersign.MalformedError{Field: "signal's id", Reason: "is missing: without it, a repetition would send the signal to some of the flows twice"}
 	}
-	return cmp.Or(countersign.CheckIdentity("operator", d.Operator), countersign.CheckText("reason", d.Reason, occurrence.MaxErrorBytes), checkOutcome(d), checkSignal(d))
+	return cmp.Or(countersign.CheckIdentity("operator", d.Operator), valid.Text("reason", d.Reason, occurrence.MaxErrorBytes), checkOutcome(d), checkSignal(d))
 }
 
 // IsRefusal reports whether an error is about one record, so that others can still be done.

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/digest"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/ops/internal/decision"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
@@ -49,7 +50,7 @@ func checkChoice(d model.Decision, subjects []countersign.Subject) error {
 	case len(subjects) == 0:
 		return &countersign.MalformedError{Field: "subjects", Reason: "are missing: name the listed records that you decide about"}
 	}
-	return cmp.Or(checkSignature(d), countersign.CheckText("reason", d.Reason, audit.MaxReasonBytes-len(keptNote)-markDigits))
+	return cmp.Or(checkSignature(d), valid.Text("reason", d.Reason, audit.MaxReasonBytes-len(keptNote)-markDigits))
 }
 
 func refusal(d model.Decision, subject countersign.Subject, why string) error {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/operating/pasted"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 )
@@ -75,7 +76,7 @@ func checkQuery(q model.ErasureQuery) error {
 	if q.Limit < 0 {
 		return &countersign.MalformedError{Field: "limit", Reason: "is negative"}
 	}
-	return cmp.Or(countersign.CheckIdentity("id", q.ID), countersign.CheckText("tenant", q.Tenant, countersign.MaxIdentityBytes))
+	return cmp.Or(countersign.CheckIdentity("id", q.ID), valid.Text("tenant", q.Tenant, countersign.MaxIdentityBytes))
 }
 
 func limitOf(q model.ErasureQuery) int { return cmp.Or(q.Limit, defaultErasureLimit) }

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/errorgroup"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/filterfield"
 	"github.com/countersign/countersign/ops/internal/record"
@@ -37,11 +38,11 @@ func checkFilter(f model.Filter) error {
 		return &countersign.MalformedError{Field: "until", Reason: "is before since"}
 	}
 	return cmp.Or(
-		countersign.CheckText("name", f.Name, inspect.MaxNameBytes),
-		countersign.CheckText("tenant", f.Tenant, countersign.MaxIdentityBytes),
-		countersign.CheckTime("since", f.Since),
-		countersign.CheckTime("until", f.Until),
-		countersign.CheckText("error", f.Error, occurrence.MaxErrorBytes),
+		valid.Text("name", f.Name, inspect.MaxNameBytes),
+		valid.Text("tenant", f.Tenant, countersign.MaxIdentityBytes),
+		valid.Time("since", f.Since),
+		valid.Time("until", f.Until),
+		valid.Text("error", f.Error, occurrence.MaxErrorBytes),
 	)
 }
 

@@ -7,9 +7,9 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
-	"github.com/countersign/countersign/projection"
 )
 
 func compareObservers(a, b eventlog.ObserverKey) int {
@@ -60,7 +60,7 @@ func FailingObservers(ctx context.Context, v *record.View, f model.Filter) ([]ev
 		if !hasSome || !MatchesName(f, countersign.PartitionSubject, o.Key.Name, record.TenantOf(o.Key)) {
 			continue
 		}
-		if projection.IsKey(o.Key) || v.ShowsTenant(record.TenantOf(o.Key)) {
+		if checkpoints.IsProjection(o.Key) || v.ShowsTenant(record.TenantOf(o.Key)) {
 			failing = append(failing, o)
 		}
 	}

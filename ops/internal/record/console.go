@@ -6,11 +6,11 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/internal/tenant"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/model"
-	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
 )
 
@@ -87,7 +87,7 @@ func (v *View) readShown(ctx context.Context, s countersign.Subject) (bool, erro
 	case countersign.TriggerSubject, countersign.ScheduleSubject:
 		return v.ShowsTenant(names[1]), nil
 	case countersign.PartitionSubject:
-		if projection.IsKey(ObserverOf(names)) {
+		if checkpoints.IsProjection(ObserverOf(names)) {
 			return v.ShowsOwner(names[4]), nil
 		}
 		return v.ShowsTenant(names[1]), nil

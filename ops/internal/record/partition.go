@@ -5,13 +5,13 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/ops/model"
-	"github.com/countersign/countersign/projection"
 )
 
 // TenantOf returns the namespace of an observer. A projection reads the owners of all tenants.
 func TenantOf(key eventlog.ObserverKey) string {
-	if projection.IsKey(key) {
+	if checkpoints.IsProjection(key) {
 		return ""
 	}
 	return key.Sequence.Namespace.Name
@@ -26,7 +26,7 @@ func IsReplayOfProjection(action model.Action, s countersign.Subject) bool {
 		return false
 	}
 	kind, names, err := s.Parse()
-	return err == nil && kind == countersign.PartitionSubject && projection.IsKey(ObserverOf(names))
+	return err == nil && kind == countersign.PartitionSubject && checkpoints.IsProjection(ObserverOf(names))
 }
 
 // PartitionItem returns the item of a partition that an observer has not caught up with.
@@ -44,7 +44,7 @@ func PartitionItem(key eventlog.ObserverKey, p eventlog.Partition) model.Item {
 	}
 	i.Actions = []model.Action{model.Retry, model.Skip}
 	i.Seen = strconv.FormatUint(p.From, 10)
-	if projection.IsKey(key) {
+	if checkpoints.IsProjection(key) {
 		i.Actions = []model.Action{model.Retry} // the store refuses to skip an owner's records
 	}
 	return i

@@ -2,14 +2,15 @@ package main
 
 import (
 	"bytes"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
 	"strconv"
-	"unicode/utf16"
 	"unicode/utf8"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 // A jsonReader reads a JSON file that has secrets. [json.Unmarshal] would accept a key twice or in another case, take null for any
@@ -27,8 +28,10 @@ type field struct {
 }
 
 func newJSONReader(content []byte) (*jsonReader, error) {
-	text := toUTF8(content)
+	text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), content) // Windows PowerShell saves UTF-16
 	switch {
+	case err != nil:
+		return nil, err
 	case len(bytes.TrimSpace(text)) == 0:
 		return nil, errors.New("the file is empty")
 	case !utf8.Valid(text):
@@ -38,24 +41,6 @@ func newJSONReader(content []byte) (*jsonReader, error) {
 		return nil, fmt.Errorf("line %d: this is not JSON: look for a comment, or a missing or extra comma, quote or bracket", lineAt(text, syntax.Offset-1))
 	}
 	return &jsonReader{text: text, decoder: json.NewDecoder(bytes.NewReader(text))}, nil
-}
-
-// toUTF8 removes a byte order mark, and converts the UTF-16 that PowerShell writes.
-func toUTF8(content []byte) []byte {
-	var order binary.ByteOrder
-	switch {
-	case bytes.HasPrefix(content, []byte("\xff\xfe")):
-		order = binary.LittleEndian
-	case bytes.HasPrefix(content, []byte("\xfe\xff")):
-		order = binary.BigEndian
-	default:
-		return bytes.TrimPrefix(content, []byte("\uFEFF"))
-	}
-	var units []uint16
-	for rest := content[2:]; len(rest) >= 2; rest = rest[2:] {
-		units = append(units, order.Uint16(rest))
-	}
-	return []byte(string(utf16.Decode(units)))
 }
 
 func lineAt(text []byte, offset int64) int { return 1 + bytes.Count(text[:offset], []byte("\n")) }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/runner"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
@@ -126,7 +127,7 @@ func (c *Conn) explain(ctx context.Context, e *exchange, req any, err error) err
 	if c.isMisdirected(ctx, e) {
 		return stray
 	}
-	return wire.DecodeError(ctx, req, countersign.WithoutKind(stray))
+	return wire.DecodeError(ctx, req, errkind.Without(stray))
 }
 
 // suspectAfter is how long a call must have waited in vain to say anything about its connection.

@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -56,7 +57,7 @@ func (c *Caller) sees(scope countersign.Scope) bool {
 // permit returns a [*wire.DeniedError] unless the caller has the scope and one of the rights. The scope is not zero, because
 // decoding has applied the default.
 func (c *Caller) permit(scope countersign.Scope, rights ...Right) error {
-	if err := occurrence.CheckQueueOrStore(scope); err != nil {
+	if err := valid.QueueOrStore(scope); err != nil {
 		return err
 	}
 	return c.decide(scope, c.sees(scope), rights)

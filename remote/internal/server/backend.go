@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
@@ -124,7 +125,7 @@ func (c *call) readCapabilities(context.Context, *pb.ReadCapabilitiesRequest) (*
 		}
 	}
 	for _, scope := range caller.Scopes {
-		if scope != (countersign.Scope{}) && occurrence.CheckQueueOrStore(scope) == nil {
+		if scope != (countersign.Scope{}) && valid.QueueOrStore(scope) == nil {
 			res.Scopes = append(res.Scopes, wire.EncodeScope(scope))
 		}
 	}

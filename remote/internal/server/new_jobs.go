@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -38,7 +38,7 @@ func (c *call) takeNewJobs(ctx context.Context) error {
 	}
 	defer c.takingNow.Release(1)
 	if err := c.newJobs.Take(ctx, c.log); err != nil {
-		return &store.UnavailableError{Reason: "the rows of new_jobs could not be taken", Err: countersign.WithoutKind(err)}
+		return &store.UnavailableError{Reason: "the rows of new_jobs could not be taken", Err: errkind.Without(err)}
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"connectrpc.com/connect/v2"
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
@@ -72,7 +73,7 @@ func IsAnswer(err error) bool {
 type noAnswerError struct{ err error }
 
 func (e *noAnswerError) Error() string { return e.err.Error() }
-func (e *noAnswerError) Unwrap() error { return countersign.WithoutKind(e.err) }
+func (e *noAnswerError) Unwrap() error { return errkind.Without(e.err) }
 
 // contextError is [countersign.ContextError], a little early. A call's timeout is sent in whole milliseconds, so the server can give
 // up just before the context ends.

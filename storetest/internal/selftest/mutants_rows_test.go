@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
@@ -285,7 +286,7 @@ var explainedRowMutants = []explainedMutant{
 	})}, saysPartial},
 	{mutant{"gives the server's error no kind", endedDo, changesResult(func(err error) error {
 		if errors.Is(err, errDeadlock) {
-			return countersign.WithoutKind(err)
+			return errkind.Without(err)
 		}
 		return err
 	})}, rows.CauseOfWrongKind},

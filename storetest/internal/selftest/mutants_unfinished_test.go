@@ -9,8 +9,8 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
 )
 
@@ -62,7 +62,7 @@ var unfinishedMutants = []mutant{
 	})},
 	{"a projection lags only if somebody reads the feed", inNeglect, shows(func(all *[]eventlog.ObserverStatus) {
 		for i, o := range *all {
-			if projection.IsKey(o.Key) && o.Lag > 0 {
+			if checkpoints.IsProjection(o.Key) && o.Lag > 0 {
 				(*all)[i].Lag--
 			}
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -107,7 +108,7 @@ func readPendingMoves(ctx context.Context, db driver.Reader, backlogs []*observe
 			switch {
 			case owner.Number <= cursor:
 				m.through = owner.Listed
-			case !projection.IsKey(b.row.State.Key): // it has no checkpoints, and sees only the owner's latest position
+			case !checkpoints.IsProjection(b.row.State.Key): // it has no checkpoints, and sees only the owner's latest position
 				m.through = max(owner.Listed, 1) - 1
 			}
 			moves = append(moves, m)
@@ -124,7 +125,7 @@ func applyCheckpoints(ctx context.Context, db driver.Reader, moves []*pendingMov
 	paged := table.Find(pagedHeads)
 	for _, m := range moves {
 		observer := m.backlog.row.State.Key
-		if !projection.IsKey(observer) {
+		if !checkpoints.IsProjection(observer) {
 			continue
 		}
 		key := checkpointKey{strings.TrimPrefix(observer.Name, projection.Key("").Name), m.owner.ID}

@@ -7,7 +7,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -55,7 +55,7 @@ func (e *Events) RetryPartition(ctx context.Context, req eventlog.RetryPartition
 	if err := e.check(ctx, req.Check()); err != nil {
 		return eventlog.Partition{}, err
 	}
-	if req.Skip && projection.IsKey(req.Key) {
+	if req.Skip && checkpoints.IsProjection(req.Key) {
 		return eventlog.Partition{}, errSkipInProjection
 	}
 	key := req.Key.Named()
@@ -87,7 +87,7 @@ func (e *Events) ReplayObserver(ctx context.Context, req eventlog.ReplayObserver
 	if err := e.check(ctx, req.Check()); err != nil {
 		return eventlog.ObserverState{}, err
 	}
-	if projection.IsKey(req.Key) {
+	if checkpoints.IsProjection(req.Key) {
 		return eventlog.ObserverState{}, errReplayOfProjection
 	}
 	var sources []string
@@ -134,7 +134,7 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 		if err != nil || !plan.Writes {
 			return err
 		}
-		if row == nil && projection.IsKey(key) {
+		if row == nil && checkpoints.IsProjection(key) {
 			if err := reserveProjection(ctx, tx, key); err != nil {
 				return err
 			}

@@ -5,7 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -19,7 +19,7 @@ func (e *Events) DropObserver(ctx context.Context, req eventlog.DropObserver) er
 	if err := e.check(ctx, req.Check()); err != nil {
 		return err
 	}
-	if projection.IsKey(req.Key) {
+	if checkpoints.IsProjection(req.Key) {
 		return errDropOfProjection
 	}
 	key := req.Key.Named()

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -145,7 +145,7 @@ func readFailedRecords(ctx context.Context, db driver.Reader, failures []*failur
 	for owner := range owners.Each {
 		for _, f := range byOwner[owner.ID] {
 			first := &pendingMove{backlog: f.backlog, owner: owner}
-			if !projection.IsKey(f.backlog.row.State.Key) { // it has no checkpoints, and sees only the latest position
+			if !checkpoints.IsProjection(f.backlog.row.State.Key) { // it has no checkpoints, and sees only the latest position
 				first.through = max(owner.Position, 1) - 1
 			}
 			last := &pendingMove{backlog: f.backlog, owner: owner, through: max(owner.Position, 1) - 1}

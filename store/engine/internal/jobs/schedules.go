@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -44,7 +45,7 @@ func (q *Queues) ListSchedules(ctx context.Context, scope countersign.Scope) ([]
 // TickSchedules implements [occurrence.Schedules].
 func (q *Queues) TickSchedules(ctx context.Context, scope countersign.Scope) (time.Duration, error) {
 	scope = queueOf(scope)
-	if err := q.check(ctx, occurrence.CheckQueueOrStore(scope)); err != nil {
+	if err := q.check(ctx, valid.QueueOrStore(scope)); err != nil {
 		return 0, err
 	}
 	if err := q.handle.ID.BeforeWork(ctx); err != nil { // a tick can be the first job

@@ -12,6 +12,7 @@ import (
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -39,7 +40,7 @@ func checkMessage(m deadletter.Message) error { return answerOf(m).Key.Check() }
 
 // CountFailure implements [deadletter.Store].
 func (l letters) CountFailure(ctx context.Context, m deadletter.Message, reason string) (attempts int, err error) {
-	if err := cmp.Or(checkMessage(m), countersign.CheckText("reason", reason, ack.MaxReasonBytes)); err != nil {
+	if err := cmp.Or(checkMessage(m), valid.Text("reason", reason, ack.MaxReasonBytes)); err != nil {
 		return 0, err
 	}
 	label := datasubject.Of(ctx)

@@ -14,6 +14,7 @@ import (
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -70,9 +71,9 @@ func checkOrigin(o deadletter.Origin) error {
 		countersign.CheckIdentity("key", o.Key),
 		countersign.CheckIdentity("message's id", o.MessageID),
 		countersign.CheckIdentity("delivery", o.Delivery),
-		countersign.CheckText("handler's name", o.Handler, countersign.MaxIdentityBytes),
-		countersign.CheckText("order key", o.OrderKey, countersign.MaxIdentityBytes),
-		countersign.CheckText("reason", o.Reason, ack.MaxReasonBytes),
+		valid.Text("handler's name", o.Handler, countersign.MaxIdentityBytes),
+		valid.Text("order key", o.OrderKey, countersign.MaxIdentityBytes),
+		valid.Text("reason", o.Reason, ack.MaxReasonBytes),
 	)
 }
 
@@ -162,7 +163,7 @@ func (l letters) ListLetters(ctx context.Context, p deadletter.Page) ([]deadlett
 // readLetters reads letters in the order of their keys.
 func readLetters(ctx context.Context, l letters, query *table.Query[deadletter.Head], p deadletter.Page) (heads []deadletter.Head, next string, err error) {
 	key, id, err := splitCursor(p.After)
-	if err := cmp.Or(err, countersign.CheckText("key", p.Name, countersign.MaxIdentityBytes)); err != nil {
+	if err := cmp.Or(err, valid.Text("key", p.Name, countersign.MaxIdentityBytes)); err != nil {
 		return nil, "", err
 	}
 	found := table.Find(query, deadletter.Head{Origin: deadletter.Origin{Key: cmp.Or(p.Name, key), Provisional: true}, ID: id})
@@ -188,7 +189,7 @@ func splitCursor(cursor string) (first, second string, err error) {
 	first, second, _ = strings.Cut(cursor, "/")
 	first, firstErr := url.QueryUnescape(first)
 	second, secondErr := url.QueryUnescape(second)
-	if firstErr != nil || secondErr != nil || countersign.CheckText("after", first+second, 2*countersign.MaxIdentityBytes) != nil {
+	if firstErr != nil || secondErr != nil || valid.Text("after", first+second, 2*countersign.MaxIdentityBytes) != nil {
 		return "", "", &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
 	}
 	return first, second, nil

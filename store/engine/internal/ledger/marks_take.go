@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -132,7 +133,7 @@ func (l letters) ReleaseMark(ctx context.Context, m deadletter.Mark) error {
 
 // EndMark implements [deadletter.Replays].
 func (l letters) EndMark(ctx context.Context, m deadletter.Mark, r deadletter.Result) error {
-	if err := countersign.CheckText("message's id", r.HandledAs, countersign.MaxIdentityBytes); err != nil {
+	if err := valid.Text("message's id", r.HandledAs, countersign.MaxIdentityBytes); err != nil {
 		return err
 	}
 	return l.changeTaken(ctx, m, func(ctx context.Context, tx driver.Tx, h deadletter.Head, m deadletter.Mark, now time.Time) error {

@@ -13,6 +13,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 var errCutOff = &countersign.MalformedError{Field: "export", Reason: "is not complete: its last line must have the number of records"}
@@ -29,7 +31,8 @@ type exportReader struct {
 }
 
 func newExportReader(r io.Reader) *exportReader {
-	e := &exportReader{lines: bufio.NewScanner(newUTF8Reader(r)), tables: map[string]*driver.Table{}}
+	text := transform.NewReader(r, unicode.BOMOverride(transform.Nop)) // Windows PowerShell saves UTF-16
+	e := &exportReader{lines: bufio.NewScanner(text), tables: map[string]*driver.Table{}}
 	e.lines.Buffer(nil, maxLineBytes+1)
 	searched := 0 // bufio.ScanLines would search a long line from its beginning after each read
 	e.lines.Split(func(data []byte, atEOF bool) (int, []byte, error) {
@@ -74,7 +77,7 @@ func (e *exportReader) next() (*driver.Table, []any, error) {
 		return nil, nil, errCutOff
 	}
 	if !utf8.Valid(text) { // package json would change the ids silently
-		return nil, nil, e.malformed("is not in UTF-8: is the file an export, and was it saved in another encoding?")
+		return nil, nil, e.malformed("is not in UTF-8: is the file compressed, saved in another encoding, or no export?")
 	}
 	var line importedLine
 	if err := json.Unmarshal(text, &line); err != nil {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
-	ackrules "github.com/countersign/countersign/ack/rules"
+	"github.com/countersign/countersign/internal/transitions"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
@@ -15,7 +15,7 @@ import (
 var evidenceStates = reachableStates()
 
 func reachableStates() (all []ack.State) {
-	for _, t := range ack.Transitions() {
+	for _, t := range transitions.All() {
 		if t.To != "" && !slices.Contains(all, t.To) {
 			all = append(all, t.To)
 		}
@@ -41,7 +41,7 @@ func (v *verifier) evidence(row schema.EvidenceRow) {
 	if again, err := schema.NewEvidenceRow(r); err != nil || again.Listed != row.Listed || again.ExpiresAt.UnixMicro() != row.ExpiresAt.UnixMicro() {
 		v.wrong(0, "evidence_index", what, "it can't be found as one in state %s that expires at %v", r.State, r.ExpiresAt)
 	}
-	if missing := ackrules.MissingField(r); missing != "" {
+	if missing := transitions.MissingField(r); missing != "" {
 		v.wrong(0, "evidence_missing", what, "its state is %s, without %s", r.State, missing)
 	}
 }

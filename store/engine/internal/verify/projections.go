@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -27,7 +28,7 @@ func (v *verifier) readProjections(ctx context.Context) error {
 	if err := v.db.Read(ctx, &read.Read); err != nil {
 		return err
 	}
-	v.projections = slices.DeleteFunc(read.Rows(), func(o schema.ObserverRow) bool { return !projection.IsKey(o.State.Key) })
+	v.projections = slices.DeleteFunc(read.Rows(), func(o schema.ObserverRow) bool { return !checkpoints.IsProjection(o.State.Key) })
 	return nil
 }
 

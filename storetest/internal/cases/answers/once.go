@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/storetest/internal/deep"
@@ -145,7 +146,7 @@ func deliverAtOnce(t suite.T, h suite.Harness) {
 				answer, err := session.RetryUntilDone(t.Context(), func() (string, error) {
 					answer, err := session.Deliver(t.Context(), handles(caller), "till", once.Message{Handler: "sell", ID: fmt.Sprint(n)}, fmt.Sprint("of caller ", caller), nil)
 					if _, broken := errors.AsType[*store.UnusableError](err); broken { // another try would not help
-						err = countersign.WithoutKind(err)
+						err = errkind.Without(err)
 					}
 					return answer, err
 				})

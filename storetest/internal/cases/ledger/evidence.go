@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	ackrules "github.com/countersign/countersign/ack/rules"
+	"github.com/countersign/countersign/internal/transitions"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/storetest/internal/deep"
 	"github.com/countersign/countersign/storetest/internal/model"
@@ -60,7 +61,7 @@ func followEvidence(t suite.T, h suite.Harness) {
 		} else {
 			e := ack.RecordEvidence{Key: key, Owner: cmp.Or(r.Owner, "w1"), FencingVersion: r.FencingVersion}
 			for range 1 + g.IntN(3) {
-				all := ack.Transitions()
+				all := transitions.All()
 				event := all[g.IntN(len(all))].Event
 				if event != ack.Admit {
 					e.Steps = append(e.Steps, ack.Step{Event: event, Value: fmt.Sprint("value ", g.IntN(2)), ProviderKey: "k"})

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -203,7 +204,7 @@ func (l Leaser) giveBack(ctx context.Context, c *claim) error {
 	}
 	releases.Wait()
 	if err := cmp.Or(failures...); err != nil {
-		return &occurrence.UnknownOutcomeError{Op: "claim", Err: countersign.WithoutKind(err)}
+		return &occurrence.UnknownOutcomeError{Op: "claim", Err: errkind.Without(err)}
 	}
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/claims"
@@ -64,7 +65,7 @@ func checkAttendance(a port.Attendance) error {
 	if err := countersign.CheckIdentity("process", cmp.Or(a.Process, "-")); err != nil {
 		return err
 	}
-	return countersign.CheckTime("sent at", a.SentAt)
+	return valid.Time("sent at", a.SentAt)
 }
 
 // Attend implements [port.Workers].
