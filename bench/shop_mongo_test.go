@@ -23,7 +23,8 @@ func newShopDatabase(b *testing.B) (*mongo.Database, *network) {
 		b.Skip("COUNTERSIGN_TEST_MONGO_URI names no server")
 	}
 	n := &network{}
-	client, err := mongo.Connect(options.Client().ApplyURI(uri).SetWriteConcern(writeconcern.Majority()).SetDialer(n))
+	o := options.Client().ApplyURI(uri).SetWriteConcern(writeconcern.Majority()).SetDialer(n)
+	client, err := mongo.Connect(o.SetMonitor(csmongo.Monitor(nil)))
 	must(b, err)
 	db := client.Database(fmt.Sprintf("bench_%x", rand.Uint64()))
 	b.Cleanup(func() {

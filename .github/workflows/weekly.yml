@@ -1,4 +1,4 @@
-# The library overwrites a private field of database/sql, and reads three of MongoDB's driver. A new release of either
+# The library overwrites a private field of database/sql, and relies on the events of MongoDB's driver. A new release
 # can break that without any commit here, so these tests run on a schedule.
 name: Weekly
 

@@ -147,7 +147,7 @@ func useDefaultLifetime(b *testing.B, client *mongo.Client) {
 }
 
 func connect(b *testing.B, o *options.ClientOptions) *mongo.Client {
-	client, err := mongo.Connect(o)
+	client, err := mongo.Connect(o.SetMonitor(csmongo.Monitor(o.Monitor)))
 	must(b, err)
 	b.Cleanup(func() { must(b, client.Disconnect(context.Background())) })
 	return client

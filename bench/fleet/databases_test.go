@@ -66,7 +66,8 @@ func onMongo(b *testing.B) func(dialer) store.Backend {
 }
 
 func newMongoClient(b *testing.B, d dialer) *mongo.Client {
-	client, err := mongo.Connect(options.Client().ApplyURI(serverAddress(b, "COUNTERSIGN_TEST_MONGO_URI")).SetDialer(d))
+	o := options.Client().ApplyURI(serverAddress(b, "COUNTERSIGN_TEST_MONGO_URI")).SetDialer(d)
+	client, err := mongo.Connect(o.SetMonitor(csmongo.Monitor(nil)))
 	must(b, err)
 	b.Cleanup(func() { must(b, client.Disconnect(context.Background())) })
 	return client

@@ -25,7 +25,7 @@ func openMongo(ctx context.Context) (backend, error) {
 		return nil, err
 	}
 	b := &mongoBackend{}
-	client, err := mongo.Connect(options.Client().ApplyURI(uri).SetDialer(&b.dialer))
+	client, err := mongo.Connect(options.Client().ApplyURI(uri).SetDialer(&b.dialer).SetMonitor(csmongo.Monitor(nil)))
 	if err != nil {
 		return nil, err
 	}

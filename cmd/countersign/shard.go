@@ -30,7 +30,7 @@ func (c migration) migrateToShards(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	client, err := mongodriver.Connect(clientOptions)
+	client, err := mongodriver.Connect(clientOptions.SetMonitor(mongo.Monitor(nil)))
 	if err != nil {
 		return mongouri.ErrUnreadable
 	}

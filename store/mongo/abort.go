@@ -30,7 +30,7 @@ func (s *Store) abort(ctx context.Context, session *mongo.Session, cause error) 
 	defer cancel()
 	if (s.heartbeat != nil || s.isRouted) && session.TransactionRunning() {
 		_ = session.AbortTransaction(ctx) // it does not report whether the server has got the command
-		foundNoConnection := ctx.Err() != nil && !hasLostConnection(session)
+		foundNoConnection := ctx.Err() != nil && !s.monitor.hasLostConnection(session)
 		if foundNoConnection || s.mayHaveLostRouter(session, cause) {
 			s.abortLater(session)
 			return
@@ -51,7 +51,8 @@ func (s *Store) endSettled(ctx context.Context, session *mongo.Session, result e
 // mayHaveLostRouter reports whether the router of a transaction that has failed with err may have died. A router that
 // was restarted between two commands causes no network error, but does not know the transaction any more.
 func (s *Store) mayHaveLostRouter(session *mongo.Session, err error) bool {
-	return s.isRouted && (hasLostConnection(session) || lostConnection(err) || hasCode(err, codeNoSuchTransaction))
+	return s.isRouted &&
+		(s.monitor.hasLostConnection(session) || lostConnection(err) || hasCode(err, codeNoSuchTransaction))
 }
 
 // abortLater rolls back a transaction whose abort may not have reached its servers. The driver sends no second abort,
@@ -70,7 +71,7 @@ func (s *Store) abortLater(session *mongo.Session) {
 		if session.StartTransaction(TransactionOptions()) == nil {
 			_ = s.readNothing(mongo.NewSessionContext(ctx, session), nil)
 		}
-		if mayBeKilledLater && !hasLostConnection(session) { // the driver would give its id to the next operation
+		if mayBeKilledLater && !s.monitor.hasLostConnection(session) { // the driver would reuse its id
 			_ = session.AbortTransaction(ctx)
 			seal(session)
 			s.abandonSession(session)

@@ -664,16 +664,20 @@ func (j joined) Transact(ctx context.Context, body func(context.Context, driver.
 	if err := t.ready(ctx); err != nil {
 		return err
 	}
-	if t.needsSync {
-		if err := t.s.syncAllShards(ctx); err != nil {
-			return wrap(ctx, err, 0)
+	if t.needsJoin {
+		if err := t.join(ctx); err != nil {
+			return err
 		}
-		t.needsSync = false
 	}
 	x := t.newRequest()
 	err := body(ctx, joinedRequest{Tx: x, transaction: x, state: t.txState})
 	if err == nil {
 		err = t.endRequest(ctx, x)
+	}
+	if t.open.isOver() { // the request went into the session's next transaction, which must not commit it
+		abortOnServer(ctx, t.open.session)
+		t.done = true
+		return store.ErrTxDone
 	}
 	if x.failed != nil {
 		t.awaited = x.skipper.eagerRows()

@@ -35,7 +35,8 @@
 // # Open or New
 //
 //   - [Open] creates the collections and indexes, and has its own client.
-//   - [New] works on your *mongo.Client, which it does not disconnect. Call [Migrate] before.
+//   - [New] works on your *mongo.Client, which it does not disconnect. Make the client with [Monitor], and call
+//     [Migrate] before.
 //   - [Store.Tx] works in a transaction of your own session.
 //
 // # Durability

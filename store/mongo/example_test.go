@@ -25,7 +25,7 @@ func ExampleOpen() {
 
 func ExampleNew() {
 	ctx := context.Background()
-	client, err := mongodriver.Connect(mongooptions.Client().ApplyURI("mongodb://localhost"))
+	client, err := mongodriver.Connect(mongooptions.Client().ApplyURI("mongodb://localhost").SetMonitor(mongo.Monitor(nil)))
 	if err != nil {
 		log.Fatal(err)
 	}

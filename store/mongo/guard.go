@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 )
 
@@ -21,6 +22,14 @@ import (
 // no write concern.
 type onlyInTxMayCommit struct{}
 
+// foreignLevel is the default read concern in the store's sessions. The store's own transactions all set theirs, so
+// only one that a body has begun gets it. The server refuses that transaction with an error that quotes the level.
+const foreignLevel = "only InTx may start a transaction"
+
+var sessionOptions = options.Session().SetDefaultTransactionOptions(
+	options.Transaction().SetReadConcern(&readconcern.ReadConcern{Level: foreignLevel}),
+)
+
 // runGuarded is one attempt at a transaction with a user's body. It returns [store.ErrTxDone] if
 // body returns nil after it has tried to end the transaction.
 func (s *Store) runGuarded(ctx context.Context, r reach, a *admission, body func(context.Context) error) error {
@@ -31,7 +40,7 @@ func (s *Store) runGuarded(ctx context.Context, r reach, a *admission, body func
 	}
 	concern := &writeconcern.WriteConcern{W: onlyInTxMayCommit{}} // the session keeps this pointer
 	return s.once(ctx, r.options().SetWriteConcern(concern), a, func(ctx context.Context) (err error) {
-		guarded := &bodyContext{Context: ctx, transaction: currentTransaction(mongo.SessionFromContext(ctx))}
+		guarded := &bodyContext{Context: ctx, transaction: s.monitor.follow(mongo.SessionFromContext(ctx))}
 		defer func() { // also after a panic
 			guarded.hasReturned.Store(true)
 			concern.W = writeconcern.WCMajority
@@ -61,7 +70,10 @@ func (s *Store) discard(ctx context.Context, session *mongo.Session) {
 		defer next.EndSession(ctx)
 		session = next
 	}
-	if session.TransactionRunning() || session.StartTransaction(TransactionOptions()) == nil {
+	if session.TransactionRunning() { // one of the body's, which the server may have refused to begin
+		_ = session.AbortTransaction(ctx)
+	}
+	if session.StartTransaction(TransactionOptions()) == nil {
 		_ = s.readNothing(mongo.NewSessionContext(ctx, session), nil)
 	}
 }
@@ -106,24 +118,6 @@ func (c *bodyContext) startReadOnly() {
 	// The context can outlive the body.
 	runtime.AddCleanup(c, func(s *mongo.Session) { s.EndSession(context.Background()) }, session)
 }
-
-// A sessionTransaction is one of the transactions that a session runs one after another.
-type sessionTransaction struct {
-	session *mongo.Session
-	number  int64
-}
-
-func currentTransaction(session *mongo.Session) sessionTransaction {
-	return sessionTransaction{session: session, number: transactionNumber(session)}
-}
-
-// isCurrent reports whether the transaction was neither committed nor aborted. It only reads.
-func (t sessionTransaction) isCurrent() bool {
-	return t.session.TransactionRunning() && transactionNumber(t.session) == t.number
-}
-
-// isOpen reports whether the next command of the session would be a part of the transaction.
-func (t sessionTransaction) isOpen() bool { return !hasEnded(t.session) && t.isCurrent() }
 
 // hasEnded reports whether EndSession was called. An ended session takes no cluster time.
 func hasEnded(session *mongo.Session) bool {

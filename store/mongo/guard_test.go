@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
@@ -49,6 +50,12 @@ func TestHandlerThatEndsItsTransactionWritesNothing(t *testing.T) {
 		"panic":              func(ending) { panic(assert.AnError) },
 		"abort and start": func(e ending) {
 			assert.NoError(t, errors.Join(e.session.AbortTransaction(e.ctx), e.session.StartTransaction()))
+		},
+		"abort, start and commit": func(e ending) {
+			assert.NoError(t, errors.Join(e.session.AbortTransaction(e.ctx), e.session.StartTransaction()))
+			_, err := own.InsertOne(e.ctx, bson.M{})
+			assert.ErrorContains(t, err, "only InTx may start a transaction")
+			assert.Error(t, e.session.CommitTransaction(e.ctx))
 		},
 		"commit and start": func(e ending) {
 			_ = e.session.CommitTransaction(e.ctx)
@@ -102,7 +109,9 @@ func TestTxDoesNotJoinTheNextTransaction(t *testing.T) {
 	ctx, session := session(t, s)
 	require.NoError(t, session.StartTransaction(mongo.TransactionOptions()))
 	tx := s.Tx(ctx)
-	require.NoError(t, session.AbortTransaction(ctx))
+	_, err := tx.LoadOwner(ctx, durable.LoadOwner{Owner: "a"})
+	require.NoError(t, err)
+	require.NoError(t, session.AbortTransaction(t.Context()))
 	require.NoError(t, session.StartTransaction(mongo.TransactionOptions()))
 	for request, err := range requests(ctx, tx) {
 		require.ErrorIs(t, err, store.ErrTxDone, request)

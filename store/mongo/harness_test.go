@@ -37,7 +37,7 @@ func callersClient(t cleaner, uri string, opts ...func(*options.ClientOptions)) 
 	for _, opt := range opts {
 		opt(o)
 	}
-	client, err := driver.Connect(o)
+	client, err := driver.Connect(o.SetMonitor(mongo.Monitor(o.Monitor)))
 	if err != nil {
 		t.Fatalf("connect: %v", err)
 	}
@@ -142,7 +142,7 @@ func (d dialer) DialContext(ctx context.Context, network, address string) (net.C
 
 // openThrough opens the store on a client that connects by dial.
 func openThrough(ctx context.Context, uri string, opts *mongo.Options, dial dialer) (*owningStore, error) {
-	client, err := driver.Connect(options.Client().ApplyURI(uri).SetDialer(dial))
+	client, err := driver.Connect(options.Client().ApplyURI(uri).SetDialer(dial).SetMonitor(mongo.Monitor(nil)))
 	if err != nil {
 		return nil, err
 	}

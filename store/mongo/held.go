@@ -102,7 +102,7 @@ func (t *Tx) finish(ctx context.Context, ofBody error) error {
 		t.checkAssumptions(ctx)
 		return ofBody
 	}
-	if t.broken == nil && t.open.isOpen() && hasLostConnection(t.open.session) {
+	if t.broken == nil && t.open.isOpen() && t.s.monitor.hasLostConnection(t.open.session) {
 		t.breakWith(ctx, errLostCommand)
 	}
 	if t.broken != nil || t.held.isEmpty() {
@@ -112,6 +112,9 @@ func (t *Tx) finish(ctx context.Context, ofBody error) error {
 		return store.ErrTxDone
 	}
 	err := t.newRequest().flush(ctx)
+	if t.open.isOver() { // the writes went into another transaction, which is never committed
+		return store.ErrTxDone
+	}
 	if err == nil {
 		return nil
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
 	"regexp"
 	"slices"
 	"time"
@@ -120,6 +119,8 @@ type Store struct {
 	engine.Store
 	client       *mongo.Client
 	admin        *mongo.Database
+	monitor      *monitor // the client's, or else one that sees nothing: Migrate and Shard run no code of the user's
+	isMonitored  bool
 	ownsClient   bool
 	isRouted     bool // the client talks to mongos
 	options      Options
@@ -187,13 +188,13 @@ func open(ctx context.Context, uri string, opts *Options, prepare func(*Store, c
 	if err := store.CheckContext(ctx); err != nil {
 		return nil, err
 	}
-	client, err := mongo.Connect(o)
+	client, err := mongo.Connect(o.SetMonitor(Monitor(nil)))
 	if err != nil {
 		return nil, mongouri.ErrUnreadable
 	}
 	s := newStore(client, all)
 	s.ownsClient = true
-	if err := s.checkDriverAndServer(ctx); err != nil {
+	if err := s.checkServer(ctx); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	if err := prepare(s, ctx); err != nil {
@@ -208,6 +209,8 @@ func open(ctx context.Context, uri string, opts *Options, prepare func(*Store, c
 // [*store.SchemaVersionError]. The store uses its own read and write concerns, whatever the
 // client's are. Close does not disconnect your client.
 //
+// The client must have been made with [Monitor]. Otherwise the error is a [*store.UnusableError].
+//
 // The store keeps some sessions of the client to itself, which its NumberSessionsInProgress counts. So close the store
 // before you check that number.
 //
@@ -217,6 +220,9 @@ func New(ctx context.Context, client *mongo.Client, opts *Options) (*Store, erro
 	s, err := onClient(ctx, client, opts)
 	if err != nil {
 		return nil, err
+	}
+	if !s.isMonitored {
+		return nil, errNoMonitor
 	}
 	if err := s.verify(ctx); err != nil {
 		return nil, err
@@ -270,7 +276,7 @@ func onClient(ctx context.Context, client *mongo.Client, opts *Options) (*Store,
 		return nil, err
 	}
 	s := newStore(client, all)
-	return s, s.checkDriverAndServer(ctx)
+	return s, s.checkServer(ctx)
 }
 
 // maxDeletes keeps each step of an erasure far below the server's limits for a transaction.
@@ -285,6 +291,7 @@ func newStore(client *mongo.Client, o Options) *Store {
 	s := &Store{
 		client:  client,
 		admin:   client.Database("admin"),
+		monitor: newMonitor(),
 		options: o,
 		rows:    db.Collection(o.Prefix + "rows"),
 		events:  db.Collection(o.Prefix + "events"),
@@ -329,16 +336,19 @@ func (h hello) check() error {
 	return nil
 }
 
-func (s *Store) checkDriverAndServer(ctx context.Context) error {
-	if err := checkSessionFields(reflect.TypeFor[mongo.Session]()); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, openTimeout)
+// checkServer refuses a server that the store can't use. Its command also finds the client's monitor.
+func (s *Store) checkServer(ctx context.Context) error {
+	var found *monitor
+	ctx, cancel := context.WithTimeout(context.WithValue(ctx, monitorKey{}, &found), openTimeout)
 	defer cancel()
 	var h hello
 	err := s.admin.RunCommand(ctx, bson.D{{Key: "hello", Value: 1}}, options.RunCmd().SetReadPreference(readpref.Primary())).Decode(&h)
 	if err != nil {
 		return wrap(ctx, err, 0)
+	}
+	if found != nil {
+		s.monitor = found
+		s.isMonitored = true
 	}
 	s.isRouted = h.isRouter()
 	return h.check()

@@ -9,7 +9,9 @@ import "time"
 // retries keep the server overloaded. The only cure is to have fewer transactions open:
 //
 //  1. A transaction is abandoned if its context has ended while it ran, and its abort was slow. The abort is a probe of
-//     the server. If it is prompt, the transaction has waited for something else, such as a provider that hangs.
+//     the server. If it is prompt, the transaction has waited for something else, such as a provider that hangs. The
+//     driver sends no abort for a transaction that has sent nothing, which may have waited for a connection. Shortly
+//     after a slow abort, such a transaction doesn't count. Otherwise it counts as a prompt abort.
 //  2. After eight abandoned transactions in a row, only 16 may be open. One transaction that ends in time breaks the
 //     row, so a server that still serves somebody is not limited.
 //  3. Sixteen transactions that end in time raise the limit by one, and each further abandoned one lowers it by one. So
@@ -33,6 +35,7 @@ const (
 	slowEndsPerRaise = 80              // the same while answers are slow
 	runPerRaise      = 8 * time.Second // the run time of long transactions that counts as much as endsPerRaise
 	openLimitMemory  = 5 * time.Second // for which the limit outlasts the last failure
+	slowAbortMemory  = 2 * time.Second // for which a slow abort explains the transactions that have sent nothing
 )
 
 // An openLimit limits the open transactions while their clients keep giving up. The zero value limits nothing.

@@ -40,6 +40,11 @@ func simulate(t *testing.T, cores int, roundTrip time.Duration, test func(t *tes
 
 func (s *simulatedServer) send() error {
 	s.cores <- struct{}{}
+	return s.work()
+}
+
+// work carries out a command that has got a core.
+func (s *simulatedServer) work() error {
 	time.Sleep(time.Until(time.Unix(0, s.silentUntil.Load())))
 	jitter := 1 + float64(s.commands.Add(1)*7%11-5)/50 // equal times would keep all cores in step
 	time.Sleep(time.Duration(float64(s.roundTrip.Load()) * jitter))
@@ -66,7 +71,7 @@ func (s *simulatedServer) transact(ctx context.Context, callProvider func()) {
 			if s.aborts.Add(1)%20 != 0 { // a busy server still answers some commands at once
 				_ = s.send()
 			}
-			a.noteAbort(time.Since(began))
+			a.noteAbort(time.Since(began), true)
 			return
 		}
 	}
@@ -75,6 +80,62 @@ func (s *simulatedServer) transact(ctx context.Context, callProvider func()) {
 	a.add(-1)
 	if ctx.Err() == nil {
 		s.answers.Add(1)
+	}
+}
+
+// transactPlainly is an InTx with two commands of the user's, which wait for a connection only until ctx ends. If the
+// first one got none, the driver sends no abort.
+func (s *simulatedServer) transactPlainly(ctx context.Context, callProvider func()) {
+	a := &s.admission
+	waiter, err := a.admit(ctx, DefaultBusyTimeout)
+	if err != nil {
+		s.refusals.Add(1)
+		return
+	}
+	defer a.noteEnd(ctx, waiter)
+	a.noteBegun()
+	callProvider()
+	sent := 0
+	for sent < 2 && s.sendUnlessEnded(ctx) {
+		sent++
+	}
+	if ctx.Err() != nil {
+		began := time.Now()
+		if sent > 0 {
+			limited, cancel := context.WithTimeout(context.Background(), lastPatience)
+			defer cancel()
+			s.sendUnlessEnded(limited)
+		}
+		a.noteAbort(time.Since(began), sent > 0)
+		return
+	}
+	a.add(1)
+	_ = s.send()
+	a.add(-1)
+	if ctx.Err() == nil {
+		s.answers.Add(1)
+	}
+}
+
+func (s *simulatedServer) sendUnlessEnded(ctx context.Context) bool {
+	if ctx.Err() != nil {
+		return false
+	}
+	select {
+	case s.cores <- struct{}{}:
+		return s.work() == nil
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// plainWithin returns such a request, whose client leaves after the timeout.
+func (s *simulatedServer) plainWithin(timeout time.Duration, callProvider func(context.Context)) func() {
+	return func() {
+		ctx, cancel := context.WithCancel(context.Background())
+		defer cancel()
+		defer time.AfterFunc(timeout, cancel).Stop()
+		s.transactPlainly(ctx, func() { callProvider(ctx) })
 	}
 }
 
@@ -137,6 +198,19 @@ func TestClientsThatGiveUpGetAnswersInABurst(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestPlainTransactionsGetAnswersInABurst(t *testing.T) {
+	const capacity = 33.0 // two commands at a time, of 20 ms each, and three in a transaction
+	simulate(t, 2, 20*time.Millisecond, func(t *testing.T, s *simulatedServer) {
+		request := s.plainWithin(1500*time.Millisecond, func(context.Context) {})
+		s.arrive(6*capacity, 10*time.Second, request)
+		assert.Greater(t, s.arrive(6*capacity, 20*time.Second, request), 0.5*capacity)
+
+		// A provider that hangs before the first command leaves no abort to measure.
+		s.arrive(capacity, 10*time.Second, s.plainWithin(2*time.Second, func(ctx context.Context) { <-ctx.Done() }))
+		assert.False(t, s.admission.isLimited())
+	})
 }
 
 func TestServerRecoversWithClientsThatRetry(t *testing.T) {

@@ -62,7 +62,7 @@ func openWithSteps(ctx context.Context, location string, step func()) (storetest
 		return nil
 	}
 	send := func(command []byte) error { return errors.Join(stepAt(command), remember(name, command)) }
-	client, err := driver.Connect(options.Client().ApplyURI(uri).SetDialer(wireDialer{&wire{send: send, reply: stepAt}}))
+	client, err := driver.Connect(options.Client().ApplyURI(uri).SetMonitor(mongo.Monitor(nil)).SetDialer(wireDialer{&wire{send: send, reply: stepAt}}))
 	if err != nil {
 		return nil, err
 	}

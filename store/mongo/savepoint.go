@@ -14,10 +14,8 @@ import (
 
 // wholeTransaction stands in for a savepoint, which MongoDB does not have.
 type wholeTransaction struct {
-	t *Tx
-
-	// The session had lost a connection before the handler began, perhaps in an earlier transaction. Then it can't show another loss.
-	hadLostConnection bool
+	t      *Tx
+	losses int // commands that the session had lost before the handler began, perhaps in an earlier transaction
 }
 
 var _ once.Database[once.Tx] = wholeTransaction{}
@@ -32,7 +30,7 @@ func (j joined) Savepoint(ctx context.Context) (context.Context, driver.Savepoin
 	if session := j.t.open.session; mongo.SessionFromContext(ctx) != session {
 		ctx = mongo.NewSessionContext(ctx, session) // or the handler would write outside of the transaction
 	}
-	return ctx, wholeTransaction{t: j.t, hadLostConnection: hasLostConnection(j.t.open.session)}, nil
+	return ctx, wholeTransaction{t: j.t, losses: j.t.s.monitor.countLosses(j.t.open.session)}, nil
 }
 
 // Release implements [driver.Savepoint].
@@ -40,7 +38,7 @@ func (w wholeTransaction) Release(ctx context.Context) error {
 	t := w.t
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if w.hadLostConnection || !hasLostConnection(t.open.session) {
+	if t.s.monitor.countLosses(t.open.session) == w.losses {
 		return nil
 	}
 	if t.broken == nil {
@@ -58,10 +56,14 @@ func (w wholeTransaction) Rollback(ctx context.Context, cause error) error {
 	if !t.open.isOpen() {
 		return store.ErrTxDone
 	}
+	before, hadSent := t.s.monitor.lastTransaction(t.open.session)
 	t.checkAssumptions(ctx)
 	abortOnServer(ctx, t.open.session)
 	if t.broken != nil {
 		return t.broken
+	}
+	if last, _ := t.s.monitor.lastTransaction(t.open.session); last.number != before.number && hadSent {
+		return store.ErrTxDone // the handler had begun another transaction
 	}
 	if conflict, ok := errors.AsType[mongo.LabeledError](cause); ok && conflict.HasErrorLabel(labelTransient) {
 		t.cause = conflict
@@ -85,7 +87,8 @@ func abortOnServer(ctx context.Context, session *mongo.Session) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), answerTimeout)
 	defer cancel()
 	command := bson.D{{Key: "abortTransaction", Value: 1}}
-	err := session.Client().Database("admin").RunCommand(mongo.NewSessionContext(ctx, session), command).Err()
+	marked := context.WithValue(mongo.NewSessionContext(ctx, session), serverAbortKey{}, true)
+	err := session.Client().Database("admin").RunCommand(marked, command).Err()
 	if err != nil && !hasCode(err, codeNoSuchTransaction) {
 		_ = session.AbortTransaction(ctx)
 	}

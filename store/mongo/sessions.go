@@ -56,7 +56,7 @@ type listedSession struct {
 func (s *Store) startSession(ctx context.Context) (*mongo.Session, error) {
 	listed := s.heartbeat.takeSession()
 	if listed == nil {
-		return s.client.StartSession()
+		return s.client.StartSession(sessionOptions)
 	}
 	select {
 	case <-listed.written:
@@ -120,7 +120,7 @@ func (h *heartbeat) takeSession() *listedSession {
 // addSessions starts a batch of sessions, and asks for a write of the list. It needs h.mu.
 func (h *heartbeat) addSessions(n int) {
 	for range n {
-		session, err := h.store.client.StartSession()
+		session, err := h.store.client.StartSession(sessionOptions)
 		if err != nil {
 			break // startSession gets this error too, once no session is left
 		}
@@ -146,7 +146,7 @@ func (h *heartbeat) returnSession(session *mongo.Session) bool {
 		h.finish(listed, 0)
 		h.mustUnlist = true
 		h.signal()
-	case hasLostConnection(session): // the server may not have got the abort, and then the session still has locks
+	case h.store.monitor.hasLostConnection(session): // the abort may be lost, and then the session still has locks
 		seal(session)
 		h.finish(listed, settlingTime)
 	default:

@@ -24,7 +24,7 @@ func TestSessionThatMayBeKilledEndsAfterKillGrace(t *testing.T) {
 			synctest.Wait()
 			return client.NumberSessionsInProgress()
 		}
-		h := newHeartbeat(&Store{client: client}, nil)
+		h := newHeartbeat(&Store{client: client, monitor: newMonitor()}, nil)
 		defer h.cancel()
 		h.addSessions(2)
 		h.expectKill()

@@ -104,7 +104,7 @@ func (m *meteredDB) connectMongo(t testing.TB) *mongodriver.Database {
 		}
 	}}
 	server, name := reuse.MongoDatabase(t)
-	client, err := mongodriver.Connect(options.Client().ApplyURI(server).SetMonitor(monitor))
+	client, err := mongodriver.Connect(options.Client().ApplyURI(server).SetMonitor(mongo.Monitor(monitor)))
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, client.Disconnect(context.Background())) })
 	return client.Database(name)

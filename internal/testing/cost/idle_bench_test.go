@@ -92,7 +92,8 @@ func newIdlePostgres(b *testing.B) openPod {
 
 func newIdleMongo(b *testing.B) openPod {
 	connect := func(counted *traffic) *mongodriver.Client {
-		client, err := mongodriver.Connect(options.Client().ApplyURI(serverenv.Mongo.Address(b)).SetDialer(counted))
+		o := options.Client().ApplyURI(serverenv.Mongo.Address(b)).SetDialer(counted)
+		client, err := mongodriver.Connect(o.SetMonitor(mongo.Monitor(nil)))
 		require.NoError(b, err)
 		b.Cleanup(func() { assert.NoError(b, client.Disconnect(context.Background())) })
 		return client

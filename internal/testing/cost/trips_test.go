@@ -140,7 +140,7 @@ func deployOnMongo(t *testing.T) deployment {
 				counter.count()
 			}
 		}}
-		client, err := mongodriver.Connect(options.Client().ApplyURI(address).SetMonitor(monitor))
+		client, err := mongodriver.Connect(options.Client().ApplyURI(address).SetMonitor(mongo.Monitor(monitor)))
 		if err != nil {
 			return nil, err
 		}

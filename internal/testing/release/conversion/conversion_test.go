@@ -98,7 +98,8 @@ func requireUnconverted(t *testing.T, at processes.Place) {
 	case "postgres":
 		_, err = postgres.New(t.Context(), connectPostgres(t, func(*pgxpool.Config) {}), &postgres.Options{Schema: at.Name})
 	default:
-		_, err = mongo.New(t.Context(), connectMongo(t, options.Client()), &mongo.Options{Database: at.Name, Prefix: scenario.Prefix})
+		client := connectMongo(t, options.Client().SetMonitor(mongo.Monitor(nil)))
+		_, err = mongo.New(t.Context(), client, &mongo.Options{Database: at.Name, Prefix: scenario.Prefix})
 	}
 	require.ErrorAs(t, err, new(*store.SchemaVersionError))
 	require.ErrorContains(t, err, "72a88a7")

@@ -102,7 +102,7 @@ func newMongoSite(t *testing.T, uri string) site {
 	t.Helper()
 	name := newName()
 	connect := func(l *link) (*mongodb.Client, opener) {
-		client, err := mongodb.Connect(options.Client().ApplyURI(uri).SetDialer(l))
+		client, err := mongodb.Connect(options.Client().ApplyURI(uri).SetDialer(l).SetMonitor(mongo.Monitor(nil)))
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = client.Disconnect(context.Background()) })
 		return client, func(ctx context.Context, clock countersign.Clock) (*store.Database, error) {

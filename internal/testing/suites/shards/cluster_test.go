@@ -75,7 +75,7 @@ func (c cluster) name(database string) string { return fmt.Sprint(database, "_",
 
 func connect(t *testing.T, uri string) *mongodriver.Client {
 	t.Helper()
-	client, err := mongodriver.Connect(options.Client().ApplyURI(uri))
+	client, err := mongodriver.Connect(options.Client().ApplyURI(uri).SetMonitor(mongo.Monitor(nil)))
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, client.Disconnect(context.Background())) })
 	return client

@@ -137,7 +137,7 @@ func (c cluster) testMessagesGoOn(t *testing.T, database string, death routerDea
 }
 
 func openBehind(t *testing.T, database string, death routerDeath, routers ...*routerProxy) *mongo.Store {
-	o := options.Client().SetLocalThreshold(time.Hour).SetMonitor(forbidKillOfUnsettledCommit(t))
+	o := options.Client().SetLocalThreshold(time.Hour).SetMonitor(mongo.Monitor(forbidKillOfUnsettledCommit(t)))
 	for _, router := range routers {
 		o.Hosts = append(o.Hosts, router.listener.Addr().String())
 	}
