@@ -11,8 +11,6 @@ import (
 
 // Workers is what a server needs of a store to end the leases of workers that have disconnected. Each worker has a row, which names
 // its open streams. It is safe for concurrent use, and concurrent calls share transactions. Each call can be repeated after any error.
-//
-// Released modules use it through package facade, so its methods keep their signatures.
 type Workers interface {
 	// Attend adds a.ID to the worker's row, in place of the streams of the same process and of those that [Workers].Leave has marked.
 	// If the row has an attendance that was sent later, the error is [ErrSuperseded].

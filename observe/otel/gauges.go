@@ -150,7 +150,6 @@ type placeCount struct {
 	hasZero bool // otherwise it is 0 for most places, and has a series only while it is not
 }
 
-// These use only the core's public API, because this module can run beside a newer core.
 func waitingJobsOf(p ops.Place) int     { return p.Waiting + p.Later + p.Held }
 func quarantinedJobsOf(p ops.Place) int { return p.Stuck - p.Held - p.Deadlocked }
 func failingOf(p ops.Place) int         { return p.Failing }

@@ -103,7 +103,7 @@ func stateOf(name string) state {
 	return state{Label: cmp.Or(known.Label, sentence(name)), Tone: cmp.Or(known.Tone, neutral)}
 }
 
-// badgeOf returns the state that pages show for an item. It is more exact than Item.State, whose values are frozen.
+// badgeOf returns the state that pages show for an item. It is more exact than Item.State.
 func badgeOf(item ops.Item) string {
 	switch {
 	case item.State == "open": // an owner gets no badge, which would be read as the state of the order

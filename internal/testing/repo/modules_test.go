@@ -74,3 +74,18 @@ func TestImportedModulesGainNoRequirement(t *testing.T) {
 		assert.True(t, slices.Contains(required, line), "%q is not required any more: delete it from %s", line, list)
 	}
 }
+
+func TestNestedModulesNameTheConstantOfThisRelease(t *testing.T) {
+	t.Chdir(root)
+	number := findWords(t, stabilityPage, `^\| (\d+\.\d+) \| the current code`)[0]
+	want := []string{"UpdateAllCountersignModulesTogether" + strings.ReplaceAll(number, ".", "")}
+	assert.Equal(t, want, findWords(t, "internal/lockstep/lockstep.go", `^const (\w+)`))
+
+	modules, err := release.ImportedModules(".")
+	require.NoError(t, err)
+	for _, module := range modules {
+		if module != "." {
+			assert.Equal(t, want, findWords(t, filepath.Join(module, "lockstep.go"), `^const _ = lockstep\.(\w+)`))
+		}
+	}
+}

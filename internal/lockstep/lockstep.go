@@ -1,0 +1,7 @@
+// Package lockstep keeps the library and its nested modules at one release. They share internal packages, whose
+// meaning can change without a change of their signatures.
+package lockstep
+
+// UpdateAllCountersignModulesTogether014 is named by each nested module, and renamed by each release. So a mix of
+// releases fails to compile, with an error that says what to do.
+const UpdateAllCountersignModulesTogether014 = true
