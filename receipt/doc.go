@@ -10,7 +10,7 @@
 // The guide is docs/core/events.md, and the contract is part II, section 4, of conformance/contract.md.
 //
 // An effect is identified by its own name and by the occurrence that it belongs to, for example the id of a job or a message.
-// [Append], [Record], [Get] and [List] are the individual operations. [Store] and [Step] are for
+// [Append], [Record], [Get] and [List] are the individual operations. [Store] is for
 // authors of backends.
 //
 // For work of several steps, use package [github.com/countersign/countersign/flow]. The receipts of the library's own steps have

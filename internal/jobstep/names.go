@@ -1,8 +1,9 @@
-// Package jobstep has what the steps of a job share: packages occurrence and ack run them, the engine stores them, and package ops
-// shows them.
+// Package jobstep has what workers, flows, the engine and package ops share about the steps of a job.
 //
-// A step is an effect receipt with a reserved name. A call also has a record in the ledger, and a second receipt, its note, which
-// says whether the call may have happened. All names here are stored format.
+// A step is an effect receipt with a reserved name. A call also has a record in the ledger, and a second receipt, its
+// note, which says whether the call may have happened. All names here are stored format.
+//
+// Only flows write steps. Before format 8 other jobs did too, and their steps are still shown, pruned and erased.
 package jobstep
 
 import (
@@ -22,7 +23,7 @@ type Kind string
 // The kinds of receipts.
 const (
 	Result Kind = "step"  // the result of a step or a call
-	Sleep  Kind = "sleep" // the duration, in nanoseconds
+	Sleep  Kind = "sleep" // the duration, in nanoseconds; flows have none
 	Call   Kind = "call"  // a [Note]
 )
 

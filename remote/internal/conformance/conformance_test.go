@@ -44,7 +44,6 @@ var shortForm = []string{
 	"queues/waiting_workers_are_woken",
 	"queues/cancelled_job_is_told_and_does_not_overlap",
 	"limits/throttled_job_pauses_its_key",
-	"steps/a_lost_lease_commits_nothing",
 }
 
 // applies reports whether a case is about jobs, events or receipts. Flows stay embedded, and the harness has no hooks to kill a

@@ -265,6 +265,9 @@ var excusedDamages = []string{
 	`\.WakeOccurrence\.LeaseUntil`,
 	`\.ObserveOccurrences\..*GivenUpAt`,
 
+	// Only the steps of flows set it, and the scripts run no flows.
+	`\.UncountedAttempts\b`,
+
 	// A server sets this in requests. No store returns it.
 	`\.Lease\.WithoutFlows `,
 

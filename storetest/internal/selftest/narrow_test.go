@@ -406,7 +406,7 @@ func TestNarrowStoresGetTheirCases(t *testing.T) {
 		{onlyReceipts, "random/events_follow_the_contract fixtures/effect_without_events results/receipts handle/closed_during_calls wire/faults_at_random"},
 		{onlyQueue, "random/queues_follow_the_contract " + inMalformed + " " + inCalls},
 		{onlyJobs, "fixtures/delivery fixtures/failure fixtures/order results/jobs queues/queues_take_turns concurrency/takeovers_are_linearizable kill/callers_under_load_learn_the_truth"},
-		{remoteClient, "steps/a_later_attempt_goes_on_behind_them steps/a_lost_lease_commits_nothing"},
+		{remoteClient, "results/jobs results/receipts"},
 	} {
 		met := needsMetBy(t, tt.adapter)
 		for name := range strings.FieldsSeq(tt.cases) {

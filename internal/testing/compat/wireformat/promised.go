@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// PromisedFile has each line that [Describe] has ever returned. It lets a comparison find a break before the next release, and
-// without the history.
+// PromisedFile has each line that [Describe] has ever returned, except those of reserved fields. It lets a comparison
+// find a break before the next release, and without the history.
 const PromisedFile = "internal/testing/compat/wireformat/promised.txt"
 
 // Promised returns the lines of [PromisedFile] in root.

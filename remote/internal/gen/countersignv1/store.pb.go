@@ -27,7 +27,7 @@
 //   64 observers at one server. A stream ends within about a minute after its caller has lost the right
 //   or the scope, and after 30 seconds in which it can't be written to.
 // - Effects whose names begin with "countersign/", triggers that end with ":give-up", and the ids of
-//   child flows are reserved. A caller can read them, but can't record them, except in a Step.
+//   child flows are reserved. A caller can read them, but can't record them.
 // - The headers traceparent and tracestate are stored with the jobs that a call records.
 //
 // Later releases only add to this file. Names, numbers and types stay, also in JSON.
@@ -5645,9 +5645,7 @@ type RecordEffectReceiptRequest struct {
 	Namespace     *Namespace             `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	EffectReceipt *EffectReceipt         `protobuf:"bytes,2,opt,name=effect_receipt,json=effectReceipt,proto3" json:"effect_receipt,omitempty"`
 	// Up to 100 reasons make the outcome "refused", which is final. Without any, it is "no_events".
-	Reasons []string `protobuf:"bytes,3,rep,name=reasons,proto3" json:"reasons,omitempty"`
-	// Is for the steps of Go workers.
-	Step          *Step `protobuf:"bytes,4,opt,name=step,proto3" json:"step,omitempty"`
+	Reasons       []string `protobuf:"bytes,3,rep,name=reasons,proto3" json:"reasons,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5703,76 +5701,6 @@ func (x *RecordEffectReceiptRequest) GetReasons() []string {
 	return nil
 }
 
-func (x *RecordEffectReceiptRequest) GetStep() *Step {
-	if x != nil {
-		return x.Step
-	}
-	return nil
-}
-
-// A Step writes its receipt only while its job is leased to the worker, in the receipt's epoch.
-type Step struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Worker string                 `protobuf:"bytes,1,opt,name=worker,proto3" json:"worker,omitempty"`
-	// Of the job.
-	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	// Releases the job for so long, in the same transaction.
-	Sleep         *durationpb.Duration `protobuf:"bytes,3,opt,name=sleep,proto3" json:"sleep,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Step) Reset() {
-	*x = Step{}
-	mi := &file_countersign_v1_store_proto_msgTypes[73]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Step) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Step) ProtoMessage() {}
-
-func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[73]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Step.ProtoReflect.Descriptor instead.
-func (*Step) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{73}
-}
-
-func (x *Step) GetWorker() string {
-	if x != nil {
-		return x.Worker
-	}
-	return ""
-}
-
-func (x *Step) GetNumber() uint64 {
-	if x != nil {
-		return x.Number
-	}
-	return 0
-}
-
-func (x *Step) GetSleep() *durationpb.Duration {
-	if x != nil {
-		return x.Sleep
-	}
-	return nil
-}
-
 type GetEffectReceiptRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Namespace     *Namespace             `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -5784,7 +5712,7 @@ type GetEffectReceiptRequest struct {
 
 func (x *GetEffectReceiptRequest) Reset() {
 	*x = GetEffectReceiptRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[74]
+	mi := &file_countersign_v1_store_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5796,7 +5724,7 @@ func (x *GetEffectReceiptRequest) String() string {
 func (*GetEffectReceiptRequest) ProtoMessage() {}
 
 func (x *GetEffectReceiptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[74]
+	mi := &file_countersign_v1_store_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5809,7 +5737,7 @@ func (x *GetEffectReceiptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEffectReceiptRequest.ProtoReflect.Descriptor instead.
 func (*GetEffectReceiptRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{74}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *GetEffectReceiptRequest) GetNamespace() *Namespace {
@@ -5844,7 +5772,7 @@ type ReceiptResult struct {
 
 func (x *ReceiptResult) Reset() {
 	*x = ReceiptResult{}
-	mi := &file_countersign_v1_store_proto_msgTypes[75]
+	mi := &file_countersign_v1_store_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5856,7 +5784,7 @@ func (x *ReceiptResult) String() string {
 func (*ReceiptResult) ProtoMessage() {}
 
 func (x *ReceiptResult) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[75]
+	mi := &file_countersign_v1_store_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5869,7 +5797,7 @@ func (x *ReceiptResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiptResult.ProtoReflect.Descriptor instead.
 func (*ReceiptResult) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ReceiptResult) GetReceipt() *Receipt {
@@ -5896,7 +5824,7 @@ type ListReceiptsRequest struct {
 
 func (x *ListReceiptsRequest) Reset() {
 	*x = ListReceiptsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[76]
+	mi := &file_countersign_v1_store_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5908,7 +5836,7 @@ func (x *ListReceiptsRequest) String() string {
 func (*ListReceiptsRequest) ProtoMessage() {}
 
 func (x *ListReceiptsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[76]
+	mi := &file_countersign_v1_store_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5921,7 +5849,7 @@ func (x *ListReceiptsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiptsRequest.ProtoReflect.Descriptor instead.
 func (*ListReceiptsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{76}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListReceiptsRequest) GetNamespace() *Namespace {
@@ -5947,7 +5875,7 @@ type ListReceiptsResponse struct {
 
 func (x *ListReceiptsResponse) Reset() {
 	*x = ListReceiptsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[77]
+	mi := &file_countersign_v1_store_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5959,7 +5887,7 @@ func (x *ListReceiptsResponse) String() string {
 func (*ListReceiptsResponse) ProtoMessage() {}
 
 func (x *ListReceiptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[77]
+	mi := &file_countersign_v1_store_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5972,7 +5900,7 @@ func (x *ListReceiptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiptsResponse.ProtoReflect.Descriptor instead.
 func (*ListReceiptsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{77}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListReceiptsResponse) GetReceipts() []*Receipt {
@@ -6008,7 +5936,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_countersign_v1_store_proto_msgTypes[78]
+	mi := &file_countersign_v1_store_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6020,7 +5948,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[78]
+	mi := &file_countersign_v1_store_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6033,7 +5961,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Receipt) GetNamespace() *Namespace {
@@ -6180,7 +6108,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_countersign_v1_store_proto_msgTypes[79]
+	mi := &file_countersign_v1_store_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6192,7 +6120,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[79]
+	mi := &file_countersign_v1_store_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6205,7 +6133,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Error) GetKind() string {
@@ -6745,7 +6673,7 @@ type Error_NoDetails struct {
 
 func (x *Error_NoDetails) Reset() {
 	*x = Error_NoDetails{}
-	mi := &file_countersign_v1_store_proto_msgTypes[82]
+	mi := &file_countersign_v1_store_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6757,7 +6685,7 @@ func (x *Error_NoDetails) String() string {
 func (*Error_NoDetails) ProtoMessage() {}
 
 func (x *Error_NoDetails) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[82]
+	mi := &file_countersign_v1_store_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6770,7 +6698,7 @@ func (x *Error_NoDetails) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_NoDetails.ProtoReflect.Descriptor instead.
 func (*Error_NoDetails) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 0}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 0}
 }
 
 type Error_Denied struct {
@@ -6788,7 +6716,7 @@ type Error_Denied struct {
 
 func (x *Error_Denied) Reset() {
 	*x = Error_Denied{}
-	mi := &file_countersign_v1_store_proto_msgTypes[83]
+	mi := &file_countersign_v1_store_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6800,7 +6728,7 @@ func (x *Error_Denied) String() string {
 func (*Error_Denied) ProtoMessage() {}
 
 func (x *Error_Denied) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[83]
+	mi := &file_countersign_v1_store_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6813,7 +6741,7 @@ func (x *Error_Denied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Denied.ProtoReflect.Descriptor instead.
 func (*Error_Denied) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 1}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 1}
 }
 
 func (x *Error_Denied) GetCaller() string {
@@ -6853,7 +6781,7 @@ type Error_Unsupported struct {
 
 func (x *Error_Unsupported) Reset() {
 	*x = Error_Unsupported{}
-	mi := &file_countersign_v1_store_proto_msgTypes[84]
+	mi := &file_countersign_v1_store_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6865,7 +6793,7 @@ func (x *Error_Unsupported) String() string {
 func (*Error_Unsupported) ProtoMessage() {}
 
 func (x *Error_Unsupported) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[84]
+	mi := &file_countersign_v1_store_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6878,7 +6806,7 @@ func (x *Error_Unsupported) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Unsupported.ProtoReflect.Descriptor instead.
 func (*Error_Unsupported) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 2}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 2}
 }
 
 func (x *Error_Unsupported) GetCapability() string {
@@ -6900,7 +6828,7 @@ type Error_Malformed struct {
 
 func (x *Error_Malformed) Reset() {
 	*x = Error_Malformed{}
-	mi := &file_countersign_v1_store_proto_msgTypes[85]
+	mi := &file_countersign_v1_store_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6912,7 +6840,7 @@ func (x *Error_Malformed) String() string {
 func (*Error_Malformed) ProtoMessage() {}
 
 func (x *Error_Malformed) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[85]
+	mi := &file_countersign_v1_store_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6925,7 +6853,7 @@ func (x *Error_Malformed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Malformed.ProtoReflect.Descriptor instead.
 func (*Error_Malformed) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 3}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 3}
 }
 
 func (x *Error_Malformed) GetField() string {
@@ -6955,7 +6883,7 @@ type Error_Limit struct {
 
 func (x *Error_Limit) Reset() {
 	*x = Error_Limit{}
-	mi := &file_countersign_v1_store_proto_msgTypes[86]
+	mi := &file_countersign_v1_store_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6967,7 +6895,7 @@ func (x *Error_Limit) String() string {
 func (*Error_Limit) ProtoMessage() {}
 
 func (x *Error_Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[86]
+	mi := &file_countersign_v1_store_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6980,7 +6908,7 @@ func (x *Error_Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Limit.ProtoReflect.Descriptor instead.
 func (*Error_Limit) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 4}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 4}
 }
 
 func (x *Error_Limit) GetField() string {
@@ -7020,7 +6948,7 @@ type Error_Busy struct {
 
 func (x *Error_Busy) Reset() {
 	*x = Error_Busy{}
-	mi := &file_countersign_v1_store_proto_msgTypes[87]
+	mi := &file_countersign_v1_store_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7032,7 +6960,7 @@ func (x *Error_Busy) String() string {
 func (*Error_Busy) ProtoMessage() {}
 
 func (x *Error_Busy) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[87]
+	mi := &file_countersign_v1_store_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7045,7 +6973,7 @@ func (x *Error_Busy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Busy.ProtoReflect.Descriptor instead.
 func (*Error_Busy) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 5}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 5}
 }
 
 func (x *Error_Busy) GetWaited() *durationpb.Duration {
@@ -7064,7 +6992,7 @@ type Error_Unavailable struct {
 
 func (x *Error_Unavailable) Reset() {
 	*x = Error_Unavailable{}
-	mi := &file_countersign_v1_store_proto_msgTypes[88]
+	mi := &file_countersign_v1_store_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7076,7 +7004,7 @@ func (x *Error_Unavailable) String() string {
 func (*Error_Unavailable) ProtoMessage() {}
 
 func (x *Error_Unavailable) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[88]
+	mi := &file_countersign_v1_store_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7089,7 +7017,7 @@ func (x *Error_Unavailable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Unavailable.ProtoReflect.Descriptor instead.
 func (*Error_Unavailable) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 6}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 6}
 }
 
 func (x *Error_Unavailable) GetReason() string {
@@ -7111,7 +7039,7 @@ type Error_BadSchema struct {
 
 func (x *Error_BadSchema) Reset() {
 	*x = Error_BadSchema{}
-	mi := &file_countersign_v1_store_proto_msgTypes[89]
+	mi := &file_countersign_v1_store_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7123,7 +7051,7 @@ func (x *Error_BadSchema) String() string {
 func (*Error_BadSchema) ProtoMessage() {}
 
 func (x *Error_BadSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[89]
+	mi := &file_countersign_v1_store_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7136,7 +7064,7 @@ func (x *Error_BadSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_BadSchema.ProtoReflect.Descriptor instead.
 func (*Error_BadSchema) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 7}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 7}
 }
 
 func (x *Error_BadSchema) GetId() string {
@@ -7171,7 +7099,7 @@ type Error_Compliance struct {
 
 func (x *Error_Compliance) Reset() {
 	*x = Error_Compliance{}
-	mi := &file_countersign_v1_store_proto_msgTypes[90]
+	mi := &file_countersign_v1_store_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7183,7 +7111,7 @@ func (x *Error_Compliance) String() string {
 func (*Error_Compliance) ProtoMessage() {}
 
 func (x *Error_Compliance) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[90]
+	mi := &file_countersign_v1_store_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7196,7 +7124,7 @@ func (x *Error_Compliance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Compliance.ProtoReflect.Descriptor instead.
 func (*Error_Compliance) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 8}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 8}
 }
 
 func (x *Error_Compliance) GetTrigger() string {
@@ -7223,7 +7151,7 @@ type Error_UnknownTrigger struct {
 
 func (x *Error_UnknownTrigger) Reset() {
 	*x = Error_UnknownTrigger{}
-	mi := &file_countersign_v1_store_proto_msgTypes[91]
+	mi := &file_countersign_v1_store_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7235,7 +7163,7 @@ func (x *Error_UnknownTrigger) String() string {
 func (*Error_UnknownTrigger) ProtoMessage() {}
 
 func (x *Error_UnknownTrigger) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[91]
+	mi := &file_countersign_v1_store_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7248,7 +7176,7 @@ func (x *Error_UnknownTrigger) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_UnknownTrigger.ProtoReflect.Descriptor instead.
 func (*Error_UnknownTrigger) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 9}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 9}
 }
 
 func (x *Error_UnknownTrigger) GetEventStore() string {
@@ -7275,7 +7203,7 @@ type Error_IdConflict struct {
 
 func (x *Error_IdConflict) Reset() {
 	*x = Error_IdConflict{}
-	mi := &file_countersign_v1_store_proto_msgTypes[92]
+	mi := &file_countersign_v1_store_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7287,7 +7215,7 @@ func (x *Error_IdConflict) String() string {
 func (*Error_IdConflict) ProtoMessage() {}
 
 func (x *Error_IdConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[92]
+	mi := &file_countersign_v1_store_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7300,7 +7228,7 @@ func (x *Error_IdConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_IdConflict.ProtoReflect.Descriptor instead.
 func (*Error_IdConflict) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 10}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 10}
 }
 
 func (x *Error_IdConflict) GetTrigger() string {
@@ -7328,7 +7256,7 @@ type Error_PayloadInvalid struct {
 
 func (x *Error_PayloadInvalid) Reset() {
 	*x = Error_PayloadInvalid{}
-	mi := &file_countersign_v1_store_proto_msgTypes[93]
+	mi := &file_countersign_v1_store_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7340,7 +7268,7 @@ func (x *Error_PayloadInvalid) String() string {
 func (*Error_PayloadInvalid) ProtoMessage() {}
 
 func (x *Error_PayloadInvalid) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[93]
+	mi := &file_countersign_v1_store_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7353,7 +7281,7 @@ func (x *Error_PayloadInvalid) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_PayloadInvalid.ProtoReflect.Descriptor instead.
 func (*Error_PayloadInvalid) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 11}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 11}
 }
 
 func (x *Error_PayloadInvalid) GetTrigger() string {
@@ -7390,7 +7318,7 @@ type Error_PayloadViolation struct {
 
 func (x *Error_PayloadViolation) Reset() {
 	*x = Error_PayloadViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[94]
+	mi := &file_countersign_v1_store_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7402,7 +7330,7 @@ func (x *Error_PayloadViolation) String() string {
 func (*Error_PayloadViolation) ProtoMessage() {}
 
 func (x *Error_PayloadViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[94]
+	mi := &file_countersign_v1_store_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7415,7 +7343,7 @@ func (x *Error_PayloadViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_PayloadViolation.ProtoReflect.Descriptor instead.
 func (*Error_PayloadViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 12}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 12}
 }
 
 func (x *Error_PayloadViolation) GetPointer() string {
@@ -7449,7 +7377,7 @@ type Error_OccurrenceState struct {
 
 func (x *Error_OccurrenceState) Reset() {
 	*x = Error_OccurrenceState{}
-	mi := &file_countersign_v1_store_proto_msgTypes[95]
+	mi := &file_countersign_v1_store_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7461,7 +7389,7 @@ func (x *Error_OccurrenceState) String() string {
 func (*Error_OccurrenceState) ProtoMessage() {}
 
 func (x *Error_OccurrenceState) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[95]
+	mi := &file_countersign_v1_store_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7474,7 +7402,7 @@ func (x *Error_OccurrenceState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_OccurrenceState.ProtoReflect.Descriptor instead.
 func (*Error_OccurrenceState) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 13}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 13}
 }
 
 func (x *Error_OccurrenceState) GetId() string {
@@ -7504,7 +7432,7 @@ type Error_LeaseLost struct {
 
 func (x *Error_LeaseLost) Reset() {
 	*x = Error_LeaseLost{}
-	mi := &file_countersign_v1_store_proto_msgTypes[96]
+	mi := &file_countersign_v1_store_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7516,7 +7444,7 @@ func (x *Error_LeaseLost) String() string {
 func (*Error_LeaseLost) ProtoMessage() {}
 
 func (x *Error_LeaseLost) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[96]
+	mi := &file_countersign_v1_store_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7529,7 +7457,7 @@ func (x *Error_LeaseLost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_LeaseLost.ProtoReflect.Descriptor instead.
 func (*Error_LeaseLost) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 14}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 14}
 }
 
 func (x *Error_LeaseLost) GetLease() string {
@@ -7566,7 +7494,7 @@ type Error_GivenUp struct {
 
 func (x *Error_GivenUp) Reset() {
 	*x = Error_GivenUp{}
-	mi := &file_countersign_v1_store_proto_msgTypes[97]
+	mi := &file_countersign_v1_store_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7578,7 +7506,7 @@ func (x *Error_GivenUp) String() string {
 func (*Error_GivenUp) ProtoMessage() {}
 
 func (x *Error_GivenUp) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[97]
+	mi := &file_countersign_v1_store_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7591,7 +7519,7 @@ func (x *Error_GivenUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_GivenUp.ProtoReflect.Descriptor instead.
 func (*Error_GivenUp) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 15}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 15}
 }
 
 func (x *Error_GivenUp) GetId() string {
@@ -7624,7 +7552,7 @@ type Error_Violations struct {
 
 func (x *Error_Violations) Reset() {
 	*x = Error_Violations{}
-	mi := &file_countersign_v1_store_proto_msgTypes[98]
+	mi := &file_countersign_v1_store_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7636,7 +7564,7 @@ func (x *Error_Violations) String() string {
 func (*Error_Violations) ProtoMessage() {}
 
 func (x *Error_Violations) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[98]
+	mi := &file_countersign_v1_store_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7649,7 +7577,7 @@ func (x *Error_Violations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Violations.ProtoReflect.Descriptor instead.
 func (*Error_Violations) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 16}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 16}
 }
 
 func (x *Error_Violations) GetViolations() []*Error_EventViolation {
@@ -7682,7 +7610,7 @@ type Error_EventViolation struct {
 
 func (x *Error_EventViolation) Reset() {
 	*x = Error_EventViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[99]
+	mi := &file_countersign_v1_store_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7694,7 +7622,7 @@ func (x *Error_EventViolation) String() string {
 func (*Error_EventViolation) ProtoMessage() {}
 
 func (x *Error_EventViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[99]
+	mi := &file_countersign_v1_store_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7707,7 +7635,7 @@ func (x *Error_EventViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_EventViolation.ProtoReflect.Descriptor instead.
 func (*Error_EventViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 17}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 17}
 }
 
 func (x *Error_EventViolation) GetEvent() int32 {
@@ -7789,7 +7717,7 @@ type Error_ScopesViolated struct {
 
 func (x *Error_ScopesViolated) Reset() {
 	*x = Error_ScopesViolated{}
-	mi := &file_countersign_v1_store_proto_msgTypes[100]
+	mi := &file_countersign_v1_store_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7801,7 +7729,7 @@ func (x *Error_ScopesViolated) String() string {
 func (*Error_ScopesViolated) ProtoMessage() {}
 
 func (x *Error_ScopesViolated) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[100]
+	mi := &file_countersign_v1_store_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7814,7 +7742,7 @@ func (x *Error_ScopesViolated) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ScopesViolated.ProtoReflect.Descriptor instead.
 func (*Error_ScopesViolated) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 18}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 18}
 }
 
 func (x *Error_ScopesViolated) GetViolations() []*Error_ScopeViolation {
@@ -7837,7 +7765,7 @@ type Error_ScopeViolation struct {
 
 func (x *Error_ScopeViolation) Reset() {
 	*x = Error_ScopeViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[101]
+	mi := &file_countersign_v1_store_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7849,7 +7777,7 @@ func (x *Error_ScopeViolation) String() string {
 func (*Error_ScopeViolation) ProtoMessage() {}
 
 func (x *Error_ScopeViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[101]
+	mi := &file_countersign_v1_store_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7862,7 +7790,7 @@ func (x *Error_ScopeViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ScopeViolation.ProtoReflect.Descriptor instead.
 func (*Error_ScopeViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 19}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 19}
 }
 
 func (x *Error_ScopeViolation) GetScope() *ConcurrencyScope {
@@ -7900,7 +7828,7 @@ type Error_SequenceMismatch struct {
 
 func (x *Error_SequenceMismatch) Reset() {
 	*x = Error_SequenceMismatch{}
-	mi := &file_countersign_v1_store_proto_msgTypes[102]
+	mi := &file_countersign_v1_store_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7912,7 +7840,7 @@ func (x *Error_SequenceMismatch) String() string {
 func (*Error_SequenceMismatch) ProtoMessage() {}
 
 func (x *Error_SequenceMismatch) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[102]
+	mi := &file_countersign_v1_store_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7925,7 +7853,7 @@ func (x *Error_SequenceMismatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_SequenceMismatch.ProtoReflect.Descriptor instead.
 func (*Error_SequenceMismatch) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 20}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 20}
 }
 
 func (x *Error_SequenceMismatch) GetNamespace() *Namespace {
@@ -7969,7 +7897,7 @@ type Error_FlowRefusal struct {
 
 func (x *Error_FlowRefusal) Reset() {
 	*x = Error_FlowRefusal{}
-	mi := &file_countersign_v1_store_proto_msgTypes[103]
+	mi := &file_countersign_v1_store_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7981,7 +7909,7 @@ func (x *Error_FlowRefusal) String() string {
 func (*Error_FlowRefusal) ProtoMessage() {}
 
 func (x *Error_FlowRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[103]
+	mi := &file_countersign_v1_store_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7994,7 +7922,7 @@ func (x *Error_FlowRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_FlowRefusal.ProtoReflect.Descriptor instead.
 func (*Error_FlowRefusal) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 21}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 21}
 }
 
 func (x *Error_FlowRefusal) GetScope() *Scope {
@@ -8036,7 +7964,7 @@ type Error_ReceiptKey struct {
 
 func (x *Error_ReceiptKey) Reset() {
 	*x = Error_ReceiptKey{}
-	mi := &file_countersign_v1_store_proto_msgTypes[104]
+	mi := &file_countersign_v1_store_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8048,7 +7976,7 @@ func (x *Error_ReceiptKey) String() string {
 func (*Error_ReceiptKey) ProtoMessage() {}
 
 func (x *Error_ReceiptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[104]
+	mi := &file_countersign_v1_store_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8061,7 +7989,7 @@ func (x *Error_ReceiptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ReceiptKey.ProtoReflect.Descriptor instead.
 func (*Error_ReceiptKey) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 22}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 22}
 }
 
 func (x *Error_ReceiptKey) GetNamespace() *Namespace {
@@ -8562,16 +8490,11 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\rRecordedEvent\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12+\n" +
 	"\x05event\x18\x02 \x01(\v2\x15.countersign.v1.EventR\x05event\x12\x16\n" +
-	"\x06erased\x18\x03 \x01(\bR\x06erased\"\xdf\x01\n" +
+	"\x06erased\x18\x03 \x01(\bR\x06erased\"\xc1\x01\n" +
 	"\x1aRecordEffectReceiptRequest\x127\n" +
 	"\tnamespace\x18\x01 \x01(\v2\x19.countersign.v1.NamespaceR\tnamespace\x12D\n" +
 	"\x0eeffect_receipt\x18\x02 \x01(\v2\x1d.countersign.v1.EffectReceiptR\reffectReceipt\x12\x18\n" +
-	"\areasons\x18\x03 \x03(\tR\areasons\x12(\n" +
-	"\x04step\x18\x04 \x01(\v2\x14.countersign.v1.StepR\x04step\"g\n" +
-	"\x04Step\x12\x16\n" +
-	"\x06worker\x18\x01 \x01(\tR\x06worker\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\x12/\n" +
-	"\x05sleep\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05sleep\"\x8a\x01\n" +
+	"\areasons\x18\x03 \x03(\tR\areasonsJ\x04\b\x04\x10\x05R\x04step\"\x8a\x01\n" +
 	"\x17GetEffectReceiptRequest\x127\n" +
 	"\tnamespace\x18\x01 \x01(\v2\x19.countersign.v1.NamespaceR\tnamespace\x12\x1e\n" +
 	"\n" +
@@ -8803,7 +8726,7 @@ func file_countersign_v1_store_proto_rawDescGZIP() []byte {
 	return file_countersign_v1_store_proto_rawDescData
 }
 
-var file_countersign_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
+var file_countersign_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 104)
 var file_countersign_v1_store_proto_goTypes = []any{
 	(*Scope)(nil),                             // 0: countersign.v1.Scope
 	(*Namespace)(nil),                         // 1: countersign.v1.Namespace
@@ -8878,111 +8801,110 @@ var file_countersign_v1_store_proto_goTypes = []any{
 	(*ReadEventsResponse)(nil),                // 70: countersign.v1.ReadEventsResponse
 	(*RecordedEvent)(nil),                     // 71: countersign.v1.RecordedEvent
 	(*RecordEffectReceiptRequest)(nil),        // 72: countersign.v1.RecordEffectReceiptRequest
-	(*Step)(nil),                              // 73: countersign.v1.Step
-	(*GetEffectReceiptRequest)(nil),           // 74: countersign.v1.GetEffectReceiptRequest
-	(*ReceiptResult)(nil),                     // 75: countersign.v1.ReceiptResult
-	(*ListReceiptsRequest)(nil),               // 76: countersign.v1.ListReceiptsRequest
-	(*ListReceiptsResponse)(nil),              // 77: countersign.v1.ListReceiptsResponse
-	(*Receipt)(nil),                           // 78: countersign.v1.Receipt
-	(*Error)(nil),                             // 79: countersign.v1.Error
-	nil,                                       // 80: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
-	nil,                                       // 81: countersign.v1.ClaimOccurrencesRequest.LimitsEntry
-	(*Error_NoDetails)(nil),                   // 82: countersign.v1.Error.NoDetails
-	(*Error_Denied)(nil),                      // 83: countersign.v1.Error.Denied
-	(*Error_Unsupported)(nil),                 // 84: countersign.v1.Error.Unsupported
-	(*Error_Malformed)(nil),                   // 85: countersign.v1.Error.Malformed
-	(*Error_Limit)(nil),                       // 86: countersign.v1.Error.Limit
-	(*Error_Busy)(nil),                        // 87: countersign.v1.Error.Busy
-	(*Error_Unavailable)(nil),                 // 88: countersign.v1.Error.Unavailable
-	(*Error_BadSchema)(nil),                   // 89: countersign.v1.Error.BadSchema
-	(*Error_Compliance)(nil),                  // 90: countersign.v1.Error.Compliance
-	(*Error_UnknownTrigger)(nil),              // 91: countersign.v1.Error.UnknownTrigger
-	(*Error_IdConflict)(nil),                  // 92: countersign.v1.Error.IdConflict
-	(*Error_PayloadInvalid)(nil),              // 93: countersign.v1.Error.PayloadInvalid
-	(*Error_PayloadViolation)(nil),            // 94: countersign.v1.Error.PayloadViolation
-	(*Error_OccurrenceState)(nil),             // 95: countersign.v1.Error.OccurrenceState
-	(*Error_LeaseLost)(nil),                   // 96: countersign.v1.Error.LeaseLost
-	(*Error_GivenUp)(nil),                     // 97: countersign.v1.Error.GivenUp
-	(*Error_Violations)(nil),                  // 98: countersign.v1.Error.Violations
-	(*Error_EventViolation)(nil),              // 99: countersign.v1.Error.EventViolation
-	(*Error_ScopesViolated)(nil),              // 100: countersign.v1.Error.ScopesViolated
-	(*Error_ScopeViolation)(nil),              // 101: countersign.v1.Error.ScopeViolation
-	(*Error_SequenceMismatch)(nil),            // 102: countersign.v1.Error.SequenceMismatch
-	(*Error_FlowRefusal)(nil),                 // 103: countersign.v1.Error.FlowRefusal
-	(*Error_ReceiptKey)(nil),                  // 104: countersign.v1.Error.ReceiptKey
-	(*timestamppb.Timestamp)(nil),             // 105: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),               // 106: google.protobuf.Duration
+	(*GetEffectReceiptRequest)(nil),           // 73: countersign.v1.GetEffectReceiptRequest
+	(*ReceiptResult)(nil),                     // 74: countersign.v1.ReceiptResult
+	(*ListReceiptsRequest)(nil),               // 75: countersign.v1.ListReceiptsRequest
+	(*ListReceiptsResponse)(nil),              // 76: countersign.v1.ListReceiptsResponse
+	(*Receipt)(nil),                           // 77: countersign.v1.Receipt
+	(*Error)(nil),                             // 78: countersign.v1.Error
+	nil,                                       // 79: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
+	nil,                                       // 80: countersign.v1.ClaimOccurrencesRequest.LimitsEntry
+	(*Error_NoDetails)(nil),                   // 81: countersign.v1.Error.NoDetails
+	(*Error_Denied)(nil),                      // 82: countersign.v1.Error.Denied
+	(*Error_Unsupported)(nil),                 // 83: countersign.v1.Error.Unsupported
+	(*Error_Malformed)(nil),                   // 84: countersign.v1.Error.Malformed
+	(*Error_Limit)(nil),                       // 85: countersign.v1.Error.Limit
+	(*Error_Busy)(nil),                        // 86: countersign.v1.Error.Busy
+	(*Error_Unavailable)(nil),                 // 87: countersign.v1.Error.Unavailable
+	(*Error_BadSchema)(nil),                   // 88: countersign.v1.Error.BadSchema
+	(*Error_Compliance)(nil),                  // 89: countersign.v1.Error.Compliance
+	(*Error_UnknownTrigger)(nil),              // 90: countersign.v1.Error.UnknownTrigger
+	(*Error_IdConflict)(nil),                  // 91: countersign.v1.Error.IdConflict
+	(*Error_PayloadInvalid)(nil),              // 92: countersign.v1.Error.PayloadInvalid
+	(*Error_PayloadViolation)(nil),            // 93: countersign.v1.Error.PayloadViolation
+	(*Error_OccurrenceState)(nil),             // 94: countersign.v1.Error.OccurrenceState
+	(*Error_LeaseLost)(nil),                   // 95: countersign.v1.Error.LeaseLost
+	(*Error_GivenUp)(nil),                     // 96: countersign.v1.Error.GivenUp
+	(*Error_Violations)(nil),                  // 97: countersign.v1.Error.Violations
+	(*Error_EventViolation)(nil),              // 98: countersign.v1.Error.EventViolation
+	(*Error_ScopesViolated)(nil),              // 99: countersign.v1.Error.ScopesViolated
+	(*Error_ScopeViolation)(nil),              // 100: countersign.v1.Error.ScopeViolation
+	(*Error_SequenceMismatch)(nil),            // 101: countersign.v1.Error.SequenceMismatch
+	(*Error_FlowRefusal)(nil),                 // 102: countersign.v1.Error.FlowRefusal
+	(*Error_ReceiptKey)(nil),                  // 103: countersign.v1.Error.ReceiptKey
+	(*timestamppb.Timestamp)(nil),             // 104: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),               // 105: google.protobuf.Duration
 }
 var file_countersign_v1_store_proto_depIdxs = []int32{
 	0,   // 0: countersign.v1.ReadCapabilitiesResponse.scopes:type_name -> countersign.v1.Scope
 	4,   // 1: countersign.v1.RegisterTriggersRequest.triggers:type_name -> countersign.v1.Trigger
 	9,   // 2: countersign.v1.ReadTriggersResponse.revisions:type_name -> countersign.v1.TriggerRevision
 	4,   // 3: countersign.v1.TriggerRevision.trigger:type_name -> countersign.v1.Trigger
-	105, // 4: countersign.v1.TriggerRevision.registered_at:type_name -> google.protobuf.Timestamp
-	105, // 5: countersign.v1.Record.not_before:type_name -> google.protobuf.Timestamp
-	106, // 6: countersign.v1.Record.delay:type_name -> google.protobuf.Duration
-	106, // 7: countersign.v1.Record.max_delay:type_name -> google.protobuf.Duration
-	105, // 8: countersign.v1.RecordOccurrenceRequest.not_before:type_name -> google.protobuf.Timestamp
-	106, // 9: countersign.v1.RecordOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	106, // 10: countersign.v1.RecordOccurrenceRequest.max_delay:type_name -> google.protobuf.Duration
+	104, // 4: countersign.v1.TriggerRevision.registered_at:type_name -> google.protobuf.Timestamp
+	104, // 5: countersign.v1.Record.not_before:type_name -> google.protobuf.Timestamp
+	105, // 6: countersign.v1.Record.delay:type_name -> google.protobuf.Duration
+	105, // 7: countersign.v1.Record.max_delay:type_name -> google.protobuf.Duration
+	104, // 8: countersign.v1.RecordOccurrenceRequest.not_before:type_name -> google.protobuf.Timestamp
+	105, // 9: countersign.v1.RecordOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	105, // 10: countersign.v1.RecordOccurrenceRequest.max_delay:type_name -> google.protobuf.Duration
 	0,   // 11: countersign.v1.RecordOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 12: countersign.v1.RecordOccurrencesRequest.scope:type_name -> countersign.v1.Scope
 	10,  // 13: countersign.v1.RecordOccurrencesRequest.records:type_name -> countersign.v1.Record
 	15,  // 14: countersign.v1.RecordOccurrencesResponse.results:type_name -> countersign.v1.Recorded
-	79,  // 15: countersign.v1.Recorded.error:type_name -> countersign.v1.Error
+	78,  // 15: countersign.v1.Recorded.error:type_name -> countersign.v1.Error
 	0,   // 16: countersign.v1.AttendRequest.scope:type_name -> countersign.v1.Scope
-	105, // 17: countersign.v1.AttendRequest.sent_at:type_name -> google.protobuf.Timestamp
+	104, // 17: countersign.v1.AttendRequest.sent_at:type_name -> google.protobuf.Timestamp
 	18,  // 18: countersign.v1.AttendResponse.cancelled:type_name -> countersign.v1.CancelledOccurrence
-	106, // 19: countersign.v1.AttendResponse.age:type_name -> google.protobuf.Duration
+	105, // 19: countersign.v1.AttendResponse.age:type_name -> google.protobuf.Duration
 	0,   // 20: countersign.v1.CancelledOccurrence.scope:type_name -> countersign.v1.Scope
 	0,   // 21: countersign.v1.ClaimOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	106, // 22: countersign.v1.ClaimOccurrencesRequest.lease:type_name -> google.protobuf.Duration
-	106, // 23: countersign.v1.ClaimOccurrencesRequest.wait:type_name -> google.protobuf.Duration
-	80,  // 24: countersign.v1.ClaimOccurrencesRequest.definitions:type_name -> countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
-	81,  // 25: countersign.v1.ClaimOccurrencesRequest.limits:type_name -> countersign.v1.ClaimOccurrencesRequest.LimitsEntry
+	105, // 22: countersign.v1.ClaimOccurrencesRequest.lease:type_name -> google.protobuf.Duration
+	105, // 23: countersign.v1.ClaimOccurrencesRequest.wait:type_name -> google.protobuf.Duration
+	79,  // 24: countersign.v1.ClaimOccurrencesRequest.definitions:type_name -> countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
+	80,  // 25: countersign.v1.ClaimOccurrencesRequest.limits:type_name -> countersign.v1.ClaimOccurrencesRequest.LimitsEntry
 	0,   // 26: countersign.v1.ListLeasesRequest.scope:type_name -> countersign.v1.Scope
 	22,  // 27: countersign.v1.ListLeasesResponse.jobs:type_name -> countersign.v1.Leased
 	26,  // 28: countersign.v1.Definition.rate_limit:type_name -> countersign.v1.RateLimit
 	25,  // 29: countersign.v1.LimitList.items:type_name -> countersign.v1.LimitDefinition
 	26,  // 30: countersign.v1.LimitDefinition.rate_limit:type_name -> countersign.v1.RateLimit
-	106, // 31: countersign.v1.RateLimit.period:type_name -> google.protobuf.Duration
+	105, // 31: countersign.v1.RateLimit.period:type_name -> google.protobuf.Duration
 	29,  // 32: countersign.v1.ClaimOccurrencesResponse.jobs:type_name -> countersign.v1.Claimed
-	106, // 33: countersign.v1.ClaimOccurrencesResponse.waited:type_name -> google.protobuf.Duration
+	105, // 33: countersign.v1.ClaimOccurrencesResponse.waited:type_name -> google.protobuf.Duration
 	28,  // 34: countersign.v1.ClaimOccurrencesResponse.backlogs:type_name -> countersign.v1.Backlog
 	0,   // 35: countersign.v1.Backlog.scope:type_name -> countersign.v1.Scope
-	105, // 36: countersign.v1.Backlog.next_at:type_name -> google.protobuf.Timestamp
-	106, // 37: countersign.v1.Backlog.wait:type_name -> google.protobuf.Duration
+	104, // 36: countersign.v1.Backlog.next_at:type_name -> google.protobuf.Timestamp
+	105, // 37: countersign.v1.Backlog.wait:type_name -> google.protobuf.Duration
 	0,   // 38: countersign.v1.Claimed.scope:type_name -> countersign.v1.Scope
-	105, // 39: countersign.v1.Claimed.recorded_at:type_name -> google.protobuf.Timestamp
-	105, // 40: countersign.v1.Claimed.not_before:type_name -> google.protobuf.Timestamp
-	105, // 41: countersign.v1.Claimed.lease_until:type_name -> google.protobuf.Timestamp
-	106, // 42: countersign.v1.RenewOccurrenceLeaseRequest.length:type_name -> google.protobuf.Duration
+	104, // 39: countersign.v1.Claimed.recorded_at:type_name -> google.protobuf.Timestamp
+	104, // 40: countersign.v1.Claimed.not_before:type_name -> google.protobuf.Timestamp
+	104, // 41: countersign.v1.Claimed.lease_until:type_name -> google.protobuf.Timestamp
+	105, // 42: countersign.v1.RenewOccurrenceLeaseRequest.length:type_name -> google.protobuf.Duration
 	34,  // 43: countersign.v1.CompleteOccurrencesResponse.results:type_name -> countersign.v1.Completion
 	37,  // 44: countersign.v1.Completion.settled:type_name -> countersign.v1.Settled
-	79,  // 45: countersign.v1.Completion.error:type_name -> countersign.v1.Error
-	106, // 46: countersign.v1.FailOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	106, // 47: countersign.v1.ReleaseOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	105, // 48: countersign.v1.ReleaseOccurrenceRequest.until:type_name -> google.protobuf.Timestamp
-	105, // 49: countersign.v1.Settled.lease_until:type_name -> google.protobuf.Timestamp
-	105, // 50: countersign.v1.Settled.due_at:type_name -> google.protobuf.Timestamp
+	78,  // 45: countersign.v1.Completion.error:type_name -> countersign.v1.Error
+	105, // 46: countersign.v1.FailOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	105, // 47: countersign.v1.ReleaseOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	104, // 48: countersign.v1.ReleaseOccurrenceRequest.until:type_name -> google.protobuf.Timestamp
+	104, // 49: countersign.v1.Settled.lease_until:type_name -> google.protobuf.Timestamp
+	104, // 50: countersign.v1.Settled.due_at:type_name -> google.protobuf.Timestamp
 	0,   // 51: countersign.v1.GetOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 52: countersign.v1.Occurrence.scope:type_name -> countersign.v1.Scope
-	105, // 53: countersign.v1.Occurrence.recorded_at:type_name -> google.protobuf.Timestamp
-	105, // 54: countersign.v1.Occurrence.not_before:type_name -> google.protobuf.Timestamp
-	105, // 55: countersign.v1.Occurrence.lease_until:type_name -> google.protobuf.Timestamp
-	105, // 56: countersign.v1.Occurrence.due_at:type_name -> google.protobuf.Timestamp
-	105, // 57: countersign.v1.Occurrence.ended_at:type_name -> google.protobuf.Timestamp
-	105, // 58: countersign.v1.Occurrence.given_up_at:type_name -> google.protobuf.Timestamp
-	105, // 59: countersign.v1.Occurrence.held_since:type_name -> google.protobuf.Timestamp
+	104, // 53: countersign.v1.Occurrence.recorded_at:type_name -> google.protobuf.Timestamp
+	104, // 54: countersign.v1.Occurrence.not_before:type_name -> google.protobuf.Timestamp
+	104, // 55: countersign.v1.Occurrence.lease_until:type_name -> google.protobuf.Timestamp
+	104, // 56: countersign.v1.Occurrence.due_at:type_name -> google.protobuf.Timestamp
+	104, // 57: countersign.v1.Occurrence.ended_at:type_name -> google.protobuf.Timestamp
+	104, // 58: countersign.v1.Occurrence.given_up_at:type_name -> google.protobuf.Timestamp
+	104, // 59: countersign.v1.Occurrence.held_since:type_name -> google.protobuf.Timestamp
 	40,  // 60: countersign.v1.Occurrence.retried_by:type_name -> countersign.v1.Act
 	40,  // 61: countersign.v1.Occurrence.cancelled_by:type_name -> countersign.v1.Act
-	78,  // 62: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
-	105, // 63: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
-	105, // 64: countersign.v1.Occurrence.claimed_at:type_name -> google.protobuf.Timestamp
-	105, // 65: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
+	77,  // 62: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
+	104, // 63: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
+	104, // 64: countersign.v1.Occurrence.claimed_at:type_name -> google.protobuf.Timestamp
+	104, // 65: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
 	0,   // 66: countersign.v1.ObserveOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	106, // 67: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
-	105, // 68: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
+	105, // 67: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
+	104, // 68: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
 	39,  // 69: countersign.v1.Snapshot.occurrences:type_name -> countersign.v1.Occurrence
 	0,   // 70: countersign.v1.RetryQuarantinedOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 71: countersign.v1.CancelOccurrenceRequest.scope:type_name -> countersign.v1.Scope
@@ -8993,16 +8915,16 @@ var file_countersign_v1_store_proto_depIdxs = []int32{
 	0,   // 76: countersign.v1.CancelFlowRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 77: countersign.v1.GetFlowStatusRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 78: countersign.v1.GetFlowResultRequest.scope:type_name -> countersign.v1.Scope
-	106, // 79: countersign.v1.GetFlowResultRequest.wait:type_name -> google.protobuf.Duration
+	105, // 79: countersign.v1.GetFlowResultRequest.wait:type_name -> google.protobuf.Duration
 	59,  // 80: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
 	63,  // 81: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
-	105, // 82: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
+	104, // 82: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
 	1,   // 83: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
 	62,  // 84: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
 	64,  // 85: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
 	66,  // 86: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	78,  // 87: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
-	79,  // 88: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
+	77,  // 87: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
+	78,  // 88: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
 	63,  // 89: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
 	1,   // 90: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
 	68,  // 91: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
@@ -9010,121 +8932,119 @@ var file_countersign_v1_store_proto_depIdxs = []int32{
 	62,  // 93: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
 	1,   // 94: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
 	66,  // 95: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	73,  // 96: countersign.v1.RecordEffectReceiptRequest.step:type_name -> countersign.v1.Step
-	106, // 97: countersign.v1.Step.sleep:type_name -> google.protobuf.Duration
-	1,   // 98: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	78,  // 99: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
-	1,   // 100: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
-	78,  // 101: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
-	1,   // 102: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
-	105, // 103: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
-	82,  // 104: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
-	83,  // 105: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
-	84,  // 106: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
-	85,  // 107: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
-	86,  // 108: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
-	87,  // 109: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
-	88,  // 110: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
-	89,  // 111: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
-	90,  // 112: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
-	91,  // 113: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
-	92,  // 114: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
-	93,  // 115: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
-	95,  // 116: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
-	96,  // 117: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
-	95,  // 118: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
-	95,  // 119: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
-	97,  // 120: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
-	89,  // 121: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
-	89,  // 122: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
-	98,  // 123: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
-	100, // 124: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
-	102, // 125: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
-	102, // 126: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
-	102, // 127: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
-	104, // 128: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
-	104, // 129: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
-	103, // 130: countersign.v1.Error.unknown_flow:type_name -> countersign.v1.Error.FlowRefusal
-	103, // 131: countersign.v1.Error.too_late:type_name -> countersign.v1.Error.FlowRefusal
-	103, // 132: countersign.v1.Error.signal_closed:type_name -> countersign.v1.Error.FlowRefusal
-	86,  // 133: countersign.v1.Error.flow_full:type_name -> countersign.v1.Error.Limit
-	103, // 134: countersign.v1.Error.flow_gone:type_name -> countersign.v1.Error.FlowRefusal
-	23,  // 135: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
-	24,  // 136: countersign.v1.ClaimOccurrencesRequest.LimitsEntry.value:type_name -> countersign.v1.LimitList
-	0,   // 137: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
-	106, // 138: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
-	94,  // 139: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
-	99,  // 140: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
-	101, // 141: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
-	64,  // 142: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
-	1,   // 143: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
-	0,   // 144: countersign.v1.Error.FlowRefusal.scope:type_name -> countersign.v1.Scope
-	1,   // 145: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
-	2,   // 146: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
-	5,   // 147: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
-	7,   // 148: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
-	11,  // 149: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
-	13,  // 150: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
-	16,  // 151: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
-	19,  // 152: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
-	20,  // 153: countersign.v1.Store.ListLeases:input_type -> countersign.v1.ListLeasesRequest
-	30,  // 154: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
-	31,  // 155: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
-	32,  // 156: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
-	35,  // 157: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
-	36,  // 158: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
-	38,  // 159: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
-	41,  // 160: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
-	43,  // 161: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
-	44,  // 162: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
-	49,  // 163: countersign.v1.Store.ConfigureLimitKey:input_type -> countersign.v1.ConfigureLimitKeyRequest
-	45,  // 164: countersign.v1.Store.SetSchedule:input_type -> countersign.v1.SetScheduleRequest
-	47,  // 165: countersign.v1.Store.RemoveSchedule:input_type -> countersign.v1.RemoveScheduleRequest
-	51,  // 166: countersign.v1.Store.SignalFlow:input_type -> countersign.v1.SignalFlowRequest
-	53,  // 167: countersign.v1.Store.CancelFlow:input_type -> countersign.v1.CancelFlowRequest
-	55,  // 168: countersign.v1.Store.GetFlowStatus:input_type -> countersign.v1.GetFlowStatusRequest
-	57,  // 169: countersign.v1.Store.GetFlowResult:input_type -> countersign.v1.GetFlowResultRequest
-	60,  // 170: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
-	65,  // 171: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
-	69,  // 172: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
-	72,  // 173: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
-	74,  // 174: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
-	76,  // 175: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
-	3,   // 176: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
-	6,   // 177: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
-	8,   // 178: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
-	12,  // 179: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
-	14,  // 180: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
-	17,  // 181: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
-	27,  // 182: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
-	21,  // 183: countersign.v1.Store.ListLeases:output_type -> countersign.v1.ListLeasesResponse
-	37,  // 184: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
-	37,  // 185: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
-	33,  // 186: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
-	37,  // 187: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
-	37,  // 188: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
-	39,  // 189: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
-	42,  // 190: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
-	37,  // 191: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
-	37,  // 192: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
-	50,  // 193: countersign.v1.Store.ConfigureLimitKey:output_type -> countersign.v1.ConfigureLimitKeyResponse
-	46,  // 194: countersign.v1.Store.SetSchedule:output_type -> countersign.v1.SetScheduleResponse
-	48,  // 195: countersign.v1.Store.RemoveSchedule:output_type -> countersign.v1.RemoveScheduleResponse
-	52,  // 196: countersign.v1.Store.SignalFlow:output_type -> countersign.v1.SignalFlowResponse
-	54,  // 197: countersign.v1.Store.CancelFlow:output_type -> countersign.v1.CancelFlowResponse
-	56,  // 198: countersign.v1.Store.GetFlowStatus:output_type -> countersign.v1.FlowStatus
-	58,  // 199: countersign.v1.Store.GetFlowResult:output_type -> countersign.v1.FlowResult
-	61,  // 200: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
-	67,  // 201: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
-	70,  // 202: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
-	75,  // 203: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	75,  // 204: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	77,  // 205: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
-	176, // [176:206] is the sub-list for method output_type
-	146, // [146:176] is the sub-list for method input_type
-	146, // [146:146] is the sub-list for extension type_name
-	146, // [146:146] is the sub-list for extension extendee
-	0,   // [0:146] is the sub-list for field type_name
+	1,   // 96: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	77,  // 97: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
+	1,   // 98: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
+	77,  // 99: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
+	1,   // 100: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
+	104, // 101: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
+	81,  // 102: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
+	82,  // 103: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
+	83,  // 104: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
+	84,  // 105: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
+	85,  // 106: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
+	86,  // 107: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
+	87,  // 108: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
+	88,  // 109: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
+	89,  // 110: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
+	90,  // 111: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
+	91,  // 112: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
+	92,  // 113: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
+	94,  // 114: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
+	95,  // 115: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
+	94,  // 116: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
+	94,  // 117: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
+	96,  // 118: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
+	88,  // 119: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
+	88,  // 120: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
+	97,  // 121: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
+	99,  // 122: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
+	101, // 123: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
+	101, // 124: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
+	101, // 125: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
+	103, // 126: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
+	103, // 127: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
+	102, // 128: countersign.v1.Error.unknown_flow:type_name -> countersign.v1.Error.FlowRefusal
+	102, // 129: countersign.v1.Error.too_late:type_name -> countersign.v1.Error.FlowRefusal
+	102, // 130: countersign.v1.Error.signal_closed:type_name -> countersign.v1.Error.FlowRefusal
+	85,  // 131: countersign.v1.Error.flow_full:type_name -> countersign.v1.Error.Limit
+	102, // 132: countersign.v1.Error.flow_gone:type_name -> countersign.v1.Error.FlowRefusal
+	23,  // 133: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
+	24,  // 134: countersign.v1.ClaimOccurrencesRequest.LimitsEntry.value:type_name -> countersign.v1.LimitList
+	0,   // 135: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
+	105, // 136: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
+	93,  // 137: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
+	98,  // 138: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
+	100, // 139: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
+	64,  // 140: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
+	1,   // 141: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
+	0,   // 142: countersign.v1.Error.FlowRefusal.scope:type_name -> countersign.v1.Scope
+	1,   // 143: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
+	2,   // 144: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
+	5,   // 145: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
+	7,   // 146: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
+	11,  // 147: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
+	13,  // 148: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
+	16,  // 149: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
+	19,  // 150: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
+	20,  // 151: countersign.v1.Store.ListLeases:input_type -> countersign.v1.ListLeasesRequest
+	30,  // 152: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
+	31,  // 153: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
+	32,  // 154: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
+	35,  // 155: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
+	36,  // 156: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
+	38,  // 157: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
+	41,  // 158: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
+	43,  // 159: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
+	44,  // 160: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
+	49,  // 161: countersign.v1.Store.ConfigureLimitKey:input_type -> countersign.v1.ConfigureLimitKeyRequest
+	45,  // 162: countersign.v1.Store.SetSchedule:input_type -> countersign.v1.SetScheduleRequest
+	47,  // 163: countersign.v1.Store.RemoveSchedule:input_type -> countersign.v1.RemoveScheduleRequest
+	51,  // 164: countersign.v1.Store.SignalFlow:input_type -> countersign.v1.SignalFlowRequest
+	53,  // 165: countersign.v1.Store.CancelFlow:input_type -> countersign.v1.CancelFlowRequest
+	55,  // 166: countersign.v1.Store.GetFlowStatus:input_type -> countersign.v1.GetFlowStatusRequest
+	57,  // 167: countersign.v1.Store.GetFlowResult:input_type -> countersign.v1.GetFlowResultRequest
+	60,  // 168: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
+	65,  // 169: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
+	69,  // 170: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
+	72,  // 171: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
+	73,  // 172: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
+	75,  // 173: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
+	3,   // 174: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
+	6,   // 175: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
+	8,   // 176: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
+	12,  // 177: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
+	14,  // 178: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
+	17,  // 179: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
+	27,  // 180: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
+	21,  // 181: countersign.v1.Store.ListLeases:output_type -> countersign.v1.ListLeasesResponse
+	37,  // 182: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
+	37,  // 183: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
+	33,  // 184: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
+	37,  // 185: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
+	37,  // 186: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
+	39,  // 187: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
+	42,  // 188: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
+	37,  // 189: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
+	37,  // 190: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
+	50,  // 191: countersign.v1.Store.ConfigureLimitKey:output_type -> countersign.v1.ConfigureLimitKeyResponse
+	46,  // 192: countersign.v1.Store.SetSchedule:output_type -> countersign.v1.SetScheduleResponse
+	48,  // 193: countersign.v1.Store.RemoveSchedule:output_type -> countersign.v1.RemoveScheduleResponse
+	52,  // 194: countersign.v1.Store.SignalFlow:output_type -> countersign.v1.SignalFlowResponse
+	54,  // 195: countersign.v1.Store.CancelFlow:output_type -> countersign.v1.CancelFlowResponse
+	56,  // 196: countersign.v1.Store.GetFlowStatus:output_type -> countersign.v1.FlowStatus
+	58,  // 197: countersign.v1.Store.GetFlowResult:output_type -> countersign.v1.FlowResult
+	61,  // 198: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
+	67,  // 199: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
+	70,  // 200: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
+	74,  // 201: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	74,  // 202: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	76,  // 203: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
+	174, // [174:204] is the sub-list for method output_type
+	144, // [144:174] is the sub-list for method input_type
+	144, // [144:144] is the sub-list for extension type_name
+	144, // [144:144] is the sub-list for extension extendee
+	0,   // [0:144] is the sub-list for field type_name
 }
 
 func init() { file_countersign_v1_store_proto_init() }
@@ -9136,7 +9056,7 @@ func file_countersign_v1_store_proto_init() {
 		(*ConcurrencyScope_Seen)(nil),
 		(*ConcurrencyScope_NoneYet)(nil),
 	}
-	file_countersign_v1_store_proto_msgTypes[79].OneofWrappers = []any{
+	file_countersign_v1_store_proto_msgTypes[78].OneofWrappers = []any{
 		(*Error_Unauthenticated)(nil),
 		(*Error_Denied_)(nil),
 		(*Error_Unsupported_)(nil),
@@ -9175,7 +9095,7 @@ func file_countersign_v1_store_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_countersign_v1_store_proto_rawDesc), len(file_countersign_v1_store_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   105,
+			NumMessages:   104,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,3 +1,3 @@
-// Package jobs has the cases of the work queue, of schedules, and of the steps and calls of jobs. It borrows the generator of
+// Package jobs has the cases of the work queue and of schedules. It borrows the generator of
 // package random. It opens the store with package session.
 package jobs

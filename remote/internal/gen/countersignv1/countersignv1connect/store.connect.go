@@ -27,7 +27,7 @@
 //   64 observers at one server. A stream ends within about a minute after its caller has lost the right
 //   or the scope, and after 30 seconds in which it can't be written to.
 // - Effects whose names begin with "countersign/", triggers that end with ":give-up", and the ids of
-//   child flows are reserved. A caller can read them, but can't record them, except in a Step.
+//   child flows are reserved. A caller can read them, but can't record them.
 // - The headers traceparent and tracestate are stored with the jobs that a call records.
 //
 // Later releases only add to this file. Names, numbers and types stay, also in JSON.
@@ -498,7 +498,7 @@ type StoreClient interface {
 	// RecordEffectReceipt records that an effect has ended without events, or was refused. It can be
 	// repeated, and the first attempt that commits wins.
 	//
-	// Rights: work or append. A request with a step needs work.
+	// Rights: work or append.
 	RecordEffectReceipt(context.Context, *countersignv1.RecordEffectReceiptRequest) (*countersignv1.ReceiptResult, error)
 	// GetEffectReceipt returns the first outcome of an effect. Without one, the error is unknown_receipt.
 	//
@@ -720,7 +720,7 @@ type StoreHandler interface {
 	// RecordEffectReceipt records that an effect has ended without events, or was refused. It can be
 	// repeated, and the first attempt that commits wins.
 	//
-	// Rights: work or append. A request with a step needs work.
+	// Rights: work or append.
 	RecordEffectReceipt(context.Context, *countersignv1.RecordEffectReceiptRequest) (*countersignv1.ReceiptResult, error)
 	// GetEffectReceipt returns the first outcome of an effect. Without one, the error is unknown_receipt.
 	//

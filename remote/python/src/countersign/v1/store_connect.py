@@ -309,7 +309,7 @@ class Store(Protocol):
         RecordEffectReceipt records that an effect has ended without events, or was refused. It can be
         repeated, and the first attempt that commits wins.
 
-        Rights: work or append. A request with a step needs work.
+        Rights: work or append.
         """
         raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
 
@@ -1434,7 +1434,7 @@ class StoreClient(ConnectClient):
         RecordEffectReceipt records that an effect has ended without events, or was refused. It can be
         repeated, and the first attempt that commits wins.
 
-        Rights: work or append. A request with a step needs work.
+        Rights: work or append.
         """
         return await self.execute_unary(
             request=request,
@@ -1779,7 +1779,7 @@ class StoreSync(Protocol):
         RecordEffectReceipt records that an effect has ended without events, or was refused. It can be
         repeated, and the first attempt that commits wins.
 
-        Rights: work or append. A request with a step needs work.
+        Rights: work or append.
         """
         raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
 
@@ -2902,7 +2902,7 @@ class StoreClientSync(ConnectClientSync):
         RecordEffectReceipt records that an effect has ended without events, or was refused. It can be
         repeated, and the first attempt that commits wins.
 
-        Rights: work or append. A request with a step needs work.
+        Rights: work or append.
         """
         return self.execute_unary(
             request=request,
