@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/relay"
 )
@@ -42,7 +43,13 @@ func (w *watchedPublisher) Publish(ctx context.Context, p relay.Publication) err
 func (s *Service) awaitOutbox(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, s.options.Relay.StopTimeout)
 	defer cancel()
-	var began time.Time // by the store's clock
+	var began time.Time // by the store's clock, which an adapter does not tell
+	if p, isEngine := port.Of(s.db).(inspect.Port); isEngine {
+		var err error
+		if began, err = p.NewReader().Now(ctx); err != nil {
+			return
+		}
+	}
 	busyAt := time.Now()
 	isAwaited := func(b relay.Backlog) bool {
 		isOld := began.IsZero() || !b.Since.After(began)
@@ -51,18 +58,8 @@ func (s *Service) awaitOutbox(ctx context.Context) {
 	}
 	for {
 		succeeded := s.publisher.succeeded.Load()
-		detailed, details := port.WithDetails(ctx)
-		if !began.IsZero() { // only the store's time is needed, and the other details count all pending messages
-			detailed = ctx
-		}
-		backlogs, err := s.db.ReadBacklog(detailed)
-		if err != nil {
-			return
-		}
-		if began.IsZero() {
-			began = details.Now()
-		}
-		if !slices.ContainsFunc(backlogs, isAwaited) {
+		backlogs, err := s.db.ReadBacklog(ctx)
+		if err != nil || !slices.ContainsFunc(backlogs, isAwaited) {
 			return
 		}
 		if err := runner.Sleep(ctx, outboxPoll); err != nil {

@@ -32,8 +32,9 @@ const (
 
 // Store is what a [Monitor] reads. Every backend implements it.
 //
-// The monitor also calls ListSchedules, ListEvidence, ListRefusedDeliveries and ListErasures. If a wrapper lacks them, it calls those
-// of the backend behind it.
+// The monitor calls these methods of an adapter, and also ListSchedules, ListEvidence, ListRefusedDeliveries and
+// ListErasures if it has them. Of a store that is built on package engine, it reads all queues together instead. So a
+// wrapper can't hide any of them.
 type Store interface {
 	ListQueues(ctx context.Context) ([]countersign.Scope, error)
 	ReadQueue(ctx context.Context, scope countersign.Scope) ([]occurrence.TriggerStatus, error)

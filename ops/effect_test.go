@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -49,13 +50,16 @@ func failFirstMessage(t *testing.T, db *memory.Store, parks bool) countersign.Su
 	return countersign.NewSubject(countersign.EffectSubject, claimed[0].Owner, id)
 }
 
-func outboxDetail(t *testing.T, db *memory.Store, kind string) port.Detail {
+func outboxDetail(t *testing.T, db *memory.Store, kind string) inspect.EffectDetail {
 	t.Helper()
-	ctx, details := port.WithDetails(t.Context())
-	_, err := db.ReadBacklog(ctx)
+	b, err := port.Of(db).(inspect.Port).NewReader().Backlog(t.Context(), inspect.ReadBacklog{Effects: true})
 	require.NoError(t, err)
-	detail, _ := details.Get(port.Backlog{Name: kind})
-	return detail
+	for _, found := range b.Effects {
+		if found.Kind == kind {
+			return found.Detail
+		}
+	}
+	return inspect.EffectDetail{}
 }
 
 func TestSendNowLetsARunningRelayPublishAtOnce(t *testing.T) {

@@ -58,7 +58,7 @@ func GroupErrors(ctx context.Context, db store.Backend, f Filter) (ErrorGroups, 
 	}
 	f.Limit = cmp.Or(f.Limit, defaultGrouped)
 	f.Newest = false
-	ctx, v, err := list.Begin(ctx, storeOf(db), &f)
+	v, err := list.Begin(ctx, storeOf(db), &f)
 	if err != nil {
 		return ErrorGroups{}, err
 	}

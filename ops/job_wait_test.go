@@ -28,13 +28,10 @@ func (s *flowShop) reasons() map[string]string {
 		byTitle[i.Title] = i.Wait
 		byWait[i.Wait] = append(byWait[i.Wait], i.Title+" "+i.State)
 	}
-	ctx, details := port.WithDetails(s.t.Context())
-	triggers, err := s.db.ReadQueue(ctx, countersign.DefaultScope())
-	require.NoError(s.t, err)
+	details := s.details()
 	for _, wait := range jobwait.All() {
 		counted := 0
-		for _, trigger := range triggers {
-			detail, _ := details.Get(port.Backlog{Name: trigger.Trigger})
+		for _, detail := range details {
 			counted += detail.ByWait[wait]
 		}
 		assert.Len(s.t, byWait[string(wait)], counted, wait)
@@ -43,12 +40,20 @@ func (s *flowShop) reasons() map[string]string {
 	return byTitle
 }
 
-func (s *flowShop) detail(trigger string) port.Detail {
-	ctx, details := port.WithDetails(s.t.Context())
-	_, err := s.db.ReadQueue(ctx, countersign.DefaultScope())
+func (s *flowShop) detail(trigger string) inspect.TriggerDetail { return s.details()[trigger] }
+
+// details returns those of all triggers, by their names.
+func (s *flowShop) details() map[string]inspect.TriggerDetail {
+	req := inspect.ReadBacklog{Triggers: true, Scopes: []countersign.Scope{countersign.DefaultScope()}}
+	b, err := port.Of(s.db).(inspect.Port).NewReader().Backlog(s.t.Context(), req)
 	assert.NoError(s.t, err) // handlers call it too
-	detail, _ := details.Get(port.Backlog{Name: trigger})
-	return detail
+	details := map[string]inspect.TriggerDetail{}
+	for _, queue := range b.Queues {
+		for _, t := range queue.Triggers {
+			details[t.Trigger] = t.Detail
+		}
+	}
+	return details
 }
 
 // add records a job whose payload is its id.
@@ -144,7 +149,7 @@ func TestWaitEndsWithItsCauseAlsoIfTheJobIsDueForACheck(t *testing.T) {
 
 func TestJobIsFailingFromItsFirstFailureAlsoWhileItRuns(t *testing.T) {
 	s := newFlowShop(t, byInput)
-	var whileRunning port.Detail
+	var whileRunning inspect.TriggerDetail
 	job := occurrence.Define[string]("job", occurrence.JobOptions{})
 	job.Handle(s.worker, func(context.Context, string, occurrence.Claimed) error {
 		whileRunning = s.detail("job")
@@ -157,7 +162,7 @@ func TestJobIsFailingFromItsFirstFailureAlsoWhileItRuns(t *testing.T) {
 	assert.Zero(t, whileRunning.Failing)
 	s.Advance(time.Hour)
 	s.work()
-	for _, d := range []port.Detail{whileRunning, s.detail("job")} {
+	for _, d := range []inspect.TriggerDetail{whileRunning, s.detail("job")} {
 		assert.Equal(t, 1, d.Failing)
 		assert.WithinDuration(t, first, d.FailingSince, 0)
 		assert.Equal(t, subject, d.FailingJob)
@@ -171,7 +176,7 @@ func TestJobIsFailingFromItsFirstFailureAlsoWhileItRuns(t *testing.T) {
 func TestFlowIsFailingUntilItsStepSucceeds(t *testing.T) {
 	s := newFlowShop(t, byInput)
 	problem := errors.New("the carrier is away")
-	var inNextStep port.Detail
+	var inNextStep inspect.TriggerDetail
 	shipping := flow.Define[string, string]("shipping", flow.Options{})
 	shipping.Handle(s.worker, func(f *flow.Run, _ string) (string, error) {
 		if _, err := flow.Step(f, "ship", func(context.Context, string) (string, error) { return "", problem }); err != nil {

@@ -9,7 +9,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/operating/backlog"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store"
 )
@@ -158,8 +157,7 @@ func ReadOverview(ctx context.Context, db store.Backend) (Overview, error) {
 	if err := check(ctx, db); err != nil {
 		return Overview{}, err
 	}
-	ctx = port.Mark(ctx, func(m *port.Marks) { m.RoughCounts = true })
-	report, err := readReport(ctx, storeOf(db), backlog.Options{IdleGates: true, Workers: true})
+	report, err := readReport(ctx, storeOf(db), backlog.Options{IdleGates: true, Workers: true, IsRough: true})
 	if err != nil {
 		return Overview{}, err
 	}

@@ -1,43 +1,25 @@
 package backlog
 
 import (
-	"context"
-	"slices"
-	"time"
-
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/relay"
 )
 
-func (r *reader) readEffects(ctx context.Context) error {
-	ctx, details := port.WithDetails(ctx)
-	backlogs, err := ask(ctx, r, r.store.ReadBacklog)
-	if err != nil {
-		return err
-	}
-	r.report.Effects = backlogs
-	r.report.Now = details.Now()
-	r.report.AskedAt = time.Now()
-	if r.report.Now.IsZero() { // the store is not one of ours, or a wrapper has not passed the context on
-		r.report.Now = r.report.AskedAt
-	}
-	for _, b := range backlogs {
-		detail, _ := details.Get(port.Backlog{Name: b.Kind})
-		r.add(relayPlace(b, detail))
-	}
-	for _, kind := range details.Names() {
-		detail, _ := details.Get(port.Backlog{Name: kind})
-		hasBacklog := slices.ContainsFunc(backlogs, func(b relay.Backlog) bool { return b.Kind == kind })
-		hasMessages := detail.Later > 0 || detail.Pending > 0 // the pending ones wait behind messages of other kinds
-		if !hasBacklog && hasMessages {
-			r.add(relayPlace(relay.Backlog{Kind: kind}, detail))
+func (r *reader) addEffects(kinds []inspect.EffectBacklog) {
+	r.report.Effects = []relay.Backlog{}
+	for _, b := range kinds {
+		hasBacklog := b.Owners+b.Parked > 0
+		if hasBacklog {
+			r.report.Effects = append(r.report.Effects, b.Backlog)
+		}
+		if hasBacklog || b.Detail.Later+b.Detail.Pending > 0 { // the pending ones wait behind messages of other kinds
+			r.add(relayPlace(b.Backlog, b.Detail))
 		}
 	}
-	return nil
 }
 
-func relayPlace(b relay.Backlog, detail port.Detail) Place {
+func relayPlace(b relay.Backlog, detail inspect.EffectDetail) Place {
 	p := Place{
 		Kind:    Relay,
 		Name:    b.Kind,

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 )
@@ -18,7 +17,7 @@ import (
 const mostWaits = 10
 
 // describeFlows adds what is different for a place whose jobs are flows.
-func (p *Place) describeFlows(detail port.Detail, now time.Time) {
+func (p *Place) describeFlows(detail inspect.TriggerDetail, now time.Time) {
 	p.Error = detail.HoldReason
 	p.WaitsFor = describeWaits(detail.Waits, p.Later)
 	if inspect.IsEndless(p.Next, now) {
@@ -42,7 +41,7 @@ func (p *Place) describeFlows(detail port.Detail, now time.Time) {
 }
 
 // describeListed tells of the flows that need attention, although they need not be stuck.
-func (p *Place) describeListed(listed port.ListedFlows) {
+func (p *Place) describeListed(listed inspect.ListedFlows) {
 	p.Unread = listed.Unread
 	p.Warned = listed.Warned
 	if ended := listed.Unread - listed.Overlooking; ended > 0 {

@@ -1,43 +1,28 @@
 package backlog
 
 import (
-	"context"
 	"fmt"
 	"math"
 	"strings"
 
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/checkpoints"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/projection"
 )
 
 // ProjectionPrefix is what the name of a projection's observer has before the name of the projection.
 var ProjectionPrefix = projection.Key("").Name
 
-func (r *reader) readObservers(ctx context.Context) error {
-	ctx, details := port.WithDetails(ctx)
-	observers, err := ask(ctx, r, r.store.ListObservers)
-	if err != nil {
-		return err
+func (r *reader) addObservers(observers []inspect.ObserverBacklog) {
+	r.report.Observers = make([]eventlog.ObserverStatus, len(observers))
+	for i, o := range observers {
+		r.report.Observers[i] = o.ObserverStatus
+		r.add(observerPlace(o.ObserverStatus, o.Detail))
 	}
-	r.report.Observers = observers
-	for _, o := range observers {
-		detail, ok := details.Get(port.Backlog{Name: o.Key.Name, Namespace: o.Key.Sequence.Namespace, Sequence: o.Key.Sequence.Name})
-		if !ok {
-			detail.HasRunner = o.Holder != ""
-		}
-		p := observerPlace(o, detail)
-		if ok && o.Lag > 0 {
-			p.CatchingUp = true
-			p.Progress = int(100 * detail.Cursor / (detail.Cursor + o.Lag)) // rounded down, so never 100
-		}
-		r.add(p)
-	}
-	return nil
 }
 
-func observerPlace(o eventlog.ObserverStatus, detail port.Detail) Place {
+func observerPlace(o eventlog.ObserverStatus, detail inspect.ObserverDetail) Place {
 	p := Place{
 		Kind:     Observer,
 		Name:     o.Key.Name,
@@ -53,6 +38,10 @@ func observerPlace(o eventlog.ObserverStatus, detail port.Detail) Place {
 	if checkpoints.IsProjection(o.Key) {
 		p.Kind = Projection
 		p.Name = strings.TrimPrefix(p.Name, ProjectionPrefix)
+	}
+	if detail.HasCursor && o.Lag > 0 {
+		p.CatchingUp = true
+		p.Progress = int(100 * detail.Cursor / (detail.Cursor + o.Lag)) // rounded down, so never 100
 	}
 	if !detail.HasRunner && (o.Lag > 0 || !detail.Since.IsZero()) {
 		p.addNote("no runner holds it")

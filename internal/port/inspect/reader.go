@@ -25,6 +25,9 @@ type Reader interface {
 	// Now returns the store's time.
 	Now(ctx context.Context) (time.Time, error)
 
+	// Backlog returns the unfinished work, with its counts and details.
+	Backlog(ctx context.Context, req ReadBacklog) (Backlog, error)
+
 	// ListQueues returns all queues, whatever a wrapper shows.
 	ListQueues(ctx context.Context) ([]countersign.Scope, error)
 

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -97,18 +98,17 @@ func backlogCountsMessages(o *outage) {
 	o.fail(o.claim())
 	o.send("stock", "c", 1)
 
-	ctx, details := port.WithDetails(o.Context())
-	_, err := o.db.ReadBacklog(ctx)
+	b, err := port.Of(o.db).(inspect.Port).NewReader().Backlog(o.Context(), inspect.ReadBacklog{Effects: true})
 	require.NoError(o, err)
-	stock, _ := details.Get(port.Backlog{Name: "stock"})
+	require.Len(o, b.Effects, 2)
+	mail, stock := b.Effects[0].Detail, b.Effects[1].Detail
 	assert.Equal(o, 131, stock.Pending)
 	assert.False(o, stock.IsPendingCut)
 	assert.Equal(o, 2, stock.Retrying)
 	failed := o.retrying()
 	require.Len(o, failed, 2)
 	assert.WithinDuration(o, failed[0].Due, stock.RetryAt, 0)
-	mail, _ := details.Get(port.Backlog{Name: "mail"})
-	assert.Equal(o, port.Detail{Pending: 2}, mail, "they only wait behind another kind")
+	assert.Equal(o, inspect.EffectDetail{Pending: 2}, mail, "they only wait behind another kind")
 
 	notes := map[countersign.Subject]string{}
 	for _, i := range failed {

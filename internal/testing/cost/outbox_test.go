@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -46,10 +47,10 @@ func TestOutboxCountsReadNoPublishedMessages(t *testing.T) {
 			}
 		}
 		look := func() {
-			detailed, details := port.WithDetails(ctx)
-			require.NoError(t, errorOf(db.newProcess().ReadBacklog(detailed)))
-			detail, _ := details.Get(port.Backlog{Name: "stock"})
-			assert.Equal(t, batch, detail.Pending)
+			b, err := port.Of(db.newProcess()).(inspect.Port).NewReader().Backlog(ctx, inspect.ReadBacklog{Effects: true})
+			require.NoError(t, err)
+			require.Len(t, b.Effects, 1)
+			assert.Equal(t, batch, b.Effects[0].Detail.Pending)
 			page, err := ops.List(ctx, db.newProcess(), ops.Filter{Kind: "effect", State: "retrying"})
 			require.NoError(t, err)
 			assert.Contains(t, page.Items[0].Note, " 49 more messages")

@@ -1,8 +1,6 @@
 package cost_test
 
 import (
-	"context"
-	"errors"
 	"slices"
 	"testing"
 	"time"
@@ -138,17 +136,6 @@ func TestLooksReadNoFinishedJobs(t *testing.T) {
 	})
 }
 
-// A forgetfulStore passes no values of its contexts on, like a store that a user has written.
-type forgetfulStore struct{ store.Backend }
-
-func (s forgetfulStore) ListQueues(context.Context) ([]countersign.Scope, error) {
-	return s.Backend.ListQueues(context.Background())
-}
-
-func (s forgetfulStore) ReadQueue(_ context.Context, scope countersign.Scope) ([]occurrence.TriggerStatus, error) {
-	return s.Backend.ReadQueue(context.Background(), scope)
-}
-
 // addVariedTenants adds tenants whose triggers are in all kinds of states, with more jobs than the first limits of a count.
 func addVariedTenants(t *testing.T, db *meteredDB, s engine.Store) {
 	t.Helper()
@@ -187,15 +174,22 @@ func TestBatchesGiveTheAnswersOfSingleQueues(t *testing.T) {
 		began := db.clock.Now()
 		addVariedTenants(t, db, s)
 
-		want := readMonitor(t, forgetfulStore{s}).Jobs
+		scopes, err := s.ListQueues(t.Context())
+		require.NoError(t, err)
+		var want []observe.Jobs
 		ofT := map[string]occurrence.TriggerStatus{}
-		for _, j := range want {
-			delete(j.Counts, occurrence.Completed)
-			if j.Trigger == "t" {
-				ofT[j.Queue.Namespace] = j.TriggerStatus
+		for _, scope := range scopes {
+			triggers, err := s.ReadQueue(t.Context(), scope)
+			require.NoError(t, err)
+			for _, status := range triggers {
+				delete(status.Counts, occurrence.Completed)
+				want = append(want, observe.Jobs{Queue: scope, TriggerStatus: status})
+				if status.Trigger == "t" {
+					ofT[scope.Namespace] = status
+				}
 			}
 		}
-		assert.Equal(t, want, readMonitor(t, wrapper{s}).Jobs)
+		assert.Equal(t, want, readMonitor(t, s).Jobs)
 		assert.Len(t, want, 3*fewTenants+7)
 		assert.NotContains(t, ofT, "tenant-0")
 		assert.Equal(t, map[occurrence.State]int{occurrence.Waiting: 16, occurrence.InProgress: 1}, ofT["tenant-5"].Counts)
@@ -203,34 +197,7 @@ func TestBatchesGiveTheAnswersOfSingleQueues(t *testing.T) {
 		assert.Equal(t, began, ofT["tenant-8"].WaitingSince)
 		assert.Equal(t, began.Add(4*time.Second), ofT[""].WaitingSince)
 
-		looks := []func(store.Backend) (any, error){
-			func(s store.Backend) (any, error) {
-				backlogs, err := ops.Status(t.Context(), s)
-				for i := range backlogs {
-					backlogs[i].Waits = ops.WaitCounts{} // they come back through the context, which the forgetful store drops
-					backlogs[i].Backlog = 0              // without them, it also has the jobs for later
-				}
-				return backlogs, err
-			},
-			func(s store.Backend) (any, error) { return ops.List(t.Context(), s, ops.Filter{}) },
-			func(s store.Backend) (any, error) {
-				return ops.List(t.Context(), s, ops.Filter{State: occurrence.Waiting, Limit: 50})
-			},
-			func(s store.Backend) (any, error) { return ops.Find(t.Context(), s, "15") },
-			func(s store.Backend) (any, error) { return ops.Find(t.Context(), s, "done") },
-			func(s store.Backend) (any, error) {
-				return ops.Find(t.Context(), s, occurrence.ID(tenant(6).Scope(), "t", "129"))
-			},
-		}
-		for i, look := range looks {
-			single, singleErr := look(forgetfulStore{s})
-			batched, err := look(wrapper{s})
-			require.NoError(t, errors.Join(singleErr, err))
-			assert.NotEmpty(t, batched, i)
-			assert.Equal(t, single, batched, i)
-		}
-
-		backlogs, err := ops.Status(t.Context(), wrapper{s})
+		backlogs, err := ops.Status(t.Context(), s)
 		require.NoError(t, err)
 		waitsOf := map[string]ops.WaitCounts{}
 		for _, b := range backlogs {
@@ -242,56 +209,19 @@ func TestBatchesGiveTheAnswersOfSingleQueues(t *testing.T) {
 	})
 }
 
-// A router has the queues of two stores, which can have the same scopes. Those of the second one get another name.
-type router struct {
-	store.Backend
-	second store.Backend
-}
-
-func (r router) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
-	scopes, err := r.Backend.ListQueues(ctx)
-	more, moreErr := r.second.ListQueues(ctx)
-	for _, scope := range more {
-		scope.EventStore = "second"
-		scopes = append(scopes, scope)
-	}
-	slices.Reverse(scopes)
-	return scopes, errors.Join(err, moreErr)
-}
-
-func (r router) ReadQueue(ctx context.Context, scope countersign.Scope) ([]occurrence.TriggerStatus, error) {
-	if scope.EventStore == shop.EventStore {
-		return r.Backend.ReadQueue(ctx, scope)
-	}
-	scope.EventStore = shop.EventStore
-	return r.second.ReadQueue(ctx, scope)
-}
-
-func (r router) ListSchedules(ctx context.Context, scope countersign.Scope) ([]occurrence.ScheduleStatus, error) {
-	if scope.EventStore == shop.EventStore {
-		return r.Backend.ListSchedules(ctx, scope)
-	}
-	scope.EventStore = shop.EventStore
-	return r.second.ListSchedules(ctx, scope)
-}
-
-// There are more queues than one batch has.
-func TestWrapperDecidesAboutEachQueue(t *testing.T) {
+func TestMonitorReadsMoreQueuesThanOneBatchHas(t *testing.T) {
 	const tenants = 1100
-	first := openMetered(t, "memory")
-	second := openMetered(t, "memory")
-	for i, db := range []*meteredDB{first, second} {
-		s := db.newProcess()
-		registerTriggers(t, s, "t")
-		concurrently(t, 0, tenants, func(n int) error { return record(t.Context(), s, tenant(n).Scope(), jobsOf("t", 0, i+1)...) })
-	}
-	waiting := map[string]int{}
-	cost := first.costOf(func() {
-		for _, j := range readMonitor(t, router{first.newProcess(), second.newProcess()}).Jobs {
-			waiting[j.Queue.EventStore] += j.Counts[occurrence.Waiting]
+	db := openMetered(t, "memory")
+	s := db.newProcess()
+	registerTriggers(t, s, "t")
+	concurrently(t, 0, tenants, func(n int) error { return record(t.Context(), s, tenant(n).Scope(), jobsOf("t", 0, 2)...) })
+	waiting := 0
+	cost := db.costOf(func() {
+		for _, j := range readMonitor(t, db.newProcess()).Jobs {
+			waiting += j.Counts[occurrence.Waiting]
 		}
 	})
-	assert.Equal(t, map[string]int{shop.EventStore: tenants, "second": 2 * tenants}, waiting)
+	assert.Equal(t, 2*tenants, waiting)
 	assert.Less(t, cost.statements, int64(30))
 }
 

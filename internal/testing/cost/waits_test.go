@@ -5,8 +5,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/engine"
@@ -24,12 +26,17 @@ func failFirst(t *testing.T, s engine.Store, r occurrence.Record, backoff time.D
 	require.NoError(t, errorOf(s.FailOccurrence(t.Context(), occurrence.FailOccurrence{Scope: shop.Scope(), Lease: claimed[0].Lease, Error: "no", Delay: backoff})))
 }
 
-func detailOf(t *testing.T, s engine.Store, trigger string) port.Detail {
+func detailOf(t *testing.T, s engine.Store, trigger string) inspect.TriggerDetail {
 	t.Helper()
-	ctx, details := port.WithDetails(t.Context())
-	require.NoError(t, errorOf(s.ReadQueue(ctx, shop.Scope())))
-	detail, _ := details.Get(port.Backlog{Name: trigger})
-	return detail
+	req := inspect.ReadBacklog{Triggers: true, Scopes: []countersign.Scope{shop.Scope()}}
+	b, err := port.Of(s).(inspect.Port).NewReader().Backlog(t.Context(), req)
+	require.NoError(t, err)
+	for _, found := range b.Queues[0].Triggers {
+		if found.Trigger == trigger {
+			return found.Detail
+		}
+	}
+	return inspect.TriggerDetail{}
 }
 
 func TestFailingJobsDoNotHideBehindScheduledOnes(t *testing.T) {

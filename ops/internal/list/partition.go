@@ -21,7 +21,7 @@ func partitionParts(_ context.Context, v *record.View, f model.Filter) ([]part, 
 	var observers []eventlog.ObserverStatus
 	return []part{{countersign.PartitionSubject, func(ctx context.Context, after string, limit int) (items []model.Item, next string, err error) {
 		if observers == nil {
-			observers, err = FailingObservers(ctx, v, f)
+			observers, err = failingObservers(ctx, v, f)
 			if err != nil {
 				return nil, "", err
 			}
@@ -51,21 +51,24 @@ func partitionParts(_ context.Context, v *record.View, f model.Filter) ([]part, 
 	}}}, nil
 }
 
-// FailingObservers returns the observers that have partitions for a filter, in the order of a list. The result is not nil.
-func FailingObservers(ctx context.Context, v *record.View, f model.Filter) ([]eventlog.ObserverStatus, error) {
+// failingObservers returns the observers that have partitions for a filter, in the order of a list. The result is not nil.
+func failingObservers(ctx context.Context, v *record.View, f model.Filter) ([]eventlog.ObserverStatus, error) {
 	all, err := v.DB.ListObservers(ctx)
 	failing := []eventlog.ObserverStatus{}
 	for _, o := range all {
-		hasSome := o.Retrying > 0 && f.State != record.StateQuarantined || o.Quarantined > 0 && f.State != record.StateRetrying
-		if !hasSome || !MatchesName(f, countersign.PartitionSubject, o.Key.Name, record.TenantOf(o.Key)) {
-			continue
-		}
-		if checkpoints.IsProjection(o.Key) || v.ShowsTenant(record.TenantOf(o.Key)) {
+		if HasPartitions(v, f, o) {
 			failing = append(failing, o)
 		}
 	}
 	slices.SortFunc(failing, func(a, b eventlog.ObserverStatus) int { return compareObservers(a.Key, b.Key) })
 	return failing, err
+}
+
+// HasPartitions reports whether an observer has partitions for a filter that the caller may see.
+func HasPartitions(v *record.View, f model.Filter, o eventlog.ObserverStatus) bool {
+	hasSome := o.Retrying > 0 && f.State != record.StateQuarantined || o.Quarantined > 0 && f.State != record.StateRetrying
+	tenant := record.TenantOf(o.Key)
+	return hasSome && MatchesName(f, countersign.PartitionSubject, o.Key.Name, tenant) && (checkpoints.IsProjection(o.Key) || v.ShowsTenant(tenant))
 }
 
 // nextPartitions returns the requests for as many observers from a cursor on as can fill a page, and the cursor behind them.

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 )
@@ -16,13 +17,14 @@ func scheduleParts(ctx context.Context, v *record.View, f model.Filter) ([]part,
 	scopes, name, err := QueuesOf(ctx, v, f)
 	bySubject := map[countersign.Subject]record.PlacedSchedule{}
 	all := sortedPart(countersign.ScheduleSubject, func(ctx context.Context) ([]model.Item, error) {
+		b, err := v.Reader.Backlog(ctx, inspect.ReadBacklog{Schedules: true, Scopes: scopes})
+		if err != nil {
+			return nil, err
+		}
 		items := []model.Item{}
-		for _, scope := range scopes {
-			schedules, err := v.DB.ListSchedules(ctx, scope)
-			if err != nil {
-				return nil, err
-			}
-			for _, s := range schedules {
+		for _, queue := range b.Queues {
+			scope := queue.Scope
+			for _, s := range queue.Schedules {
 				if (name == "" || s.Trigger == name) && (state != record.StateFailing || s.LastError != "") {
 					items = append(items, record.ScheduleItem(scope, s))
 					bySubject[record.ScheduleSubject(scope, s.ID)] = record.PlacedSchedule{Scope: scope, ScheduleStatus: s}

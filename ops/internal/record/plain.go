@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
@@ -19,9 +20,10 @@ import (
 
 // A plainReader implements [inspect.Reader] for an adapter. It asks queue by queue, through the public methods.
 // plain_gaps.go has the reads that those can't answer.
-type plainReader struct{ db store.Backend }
-
-func (plainReader) Now(context.Context) (time.Time, error) { return time.Now(), nil }
+type plainReader struct {
+	backlog.Plain
+	db store.Backend
+}
 
 func (p plainReader) ListJobs(ctx context.Context, req inspect.ListJobs) (page occurrence.Page, err error) {
 	if req.Newest {
@@ -150,10 +152,6 @@ func (p plainReader) ReadPartitions(ctx context.Context, reqs []eventlog.ReadPar
 		found[req.Key] = some
 	}
 	return found, nil
-}
-
-func (p plainReader) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
-	return p.db.ListQueues(ctx)
 }
 
 func (p plainReader) ListEventStoresWith(ctx context.Context, namespace string) (stores []string, _ error) {

@@ -8,7 +8,6 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/operating/ratetext"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
@@ -47,16 +46,27 @@ func TriggerItem(scope countersign.Scope, t occurrence.TriggerStatus) model.Item
 	return i
 }
 
+// FindTriggerStatus returns the unfinished jobs of a trigger. It finds none that has neither jobs nor settings.
+func (v *View) FindTriggerStatus(ctx context.Context, scope countersign.Scope, name string) (_ occurrence.TriggerStatus, found bool, _ error) {
+	b, err := v.Reader.Backlog(ctx, inspect.ReadBacklog{Triggers: true, Scopes: []countersign.Scope{scope}})
+	for _, queue := range b.Queues {
+		for _, t := range queue.Triggers {
+			if t.Trigger == name {
+				return t.TriggerStatus, true, nil
+			}
+		}
+	}
+	return occurrence.TriggerStatus{}, false, err
+}
+
 // ReadTrigger returns a trigger with the act that has paused it, or [ErrUnknown].
 func (v *View) ReadTrigger(ctx context.Context, scope countersign.Scope, name string) (model.Item, occurrence.Act, error) {
-	all, err := v.DB.ReadQueue(port.WithSurvey(ctx), scope) // it counts no finished jobs
+	status, found, err := v.FindTriggerStatus(ctx, scope, name)
 	if err != nil {
 		return model.Item{}, occurrence.Act{}, err
 	}
-	for _, status := range all {
-		if status.Trigger == name {
-			return TriggerItem(scope, status), status.Settings.Paused, nil
-		}
+	if found {
+		return TriggerItem(scope, status), status.Settings.Paused, nil
 	}
 	subject := TriggerSubject(scope, name)
 	registered, err := v.DB.ReadTriggers(ctx, trigger.ReadTriggers{EventStore: scope.EventStore, ID: name})
@@ -70,22 +80,17 @@ func (v *View) ReadTrigger(ctx context.Context, scope countersign.Scope, name st
 	return model.Item{Subject: subject, State: StateActive, Actions: []model.Action{model.Pause}, Name: name, Tenant: scope.Namespace}, occurrence.Act{}, nil
 }
 
-// TriggerItems returns the triggers of some queues that have a name, or all of them. In a survey, the queues share their reads.
+// TriggerItems returns the triggers of some queues that have a name, or all of them.
 func (v *View) TriggerItems(ctx context.Context, scopes []countersign.Scope, name string) ([]model.Item, error) {
-	focus := make(map[countersign.Scope]bool, len(scopes))
-	for _, scope := range scopes {
-		focus[scope] = true
+	b, err := v.Reader.Backlog(ctx, inspect.ReadBacklog{Triggers: true, Scopes: scopes})
+	if err != nil {
+		return nil, err
 	}
-	ctx = port.Mark(ctx, func(m *port.Marks) { m.Focus = focus })
 	items := []model.Item{}
-	for _, scope := range scopes {
-		triggers, err := v.DB.ReadQueue(ctx, scope)
-		if err != nil {
-			return nil, err
-		}
-		for _, t := range triggers {
+	for _, queue := range b.Queues {
+		for _, t := range queue.Triggers {
 			if name == "" || inspect.IsNamed(t.Trigger, name) {
-				items = append(items, TriggerItem(scope, t))
+				items = append(items, TriggerItem(queue.Scope, t.TriggerStatus))
 			}
 		}
 	}

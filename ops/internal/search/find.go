@@ -5,14 +5,12 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 )
 
 // Find returns the records that have a whole id: see ops.Find.
 func Find(ctx context.Context, s record.Store, id string) ([]model.Item, error) {
-	ctx = port.WithSurvey(ctx)
 	v, err := record.NewView(ctx, s)
 	if err != nil {
 		return nil, err

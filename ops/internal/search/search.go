@@ -7,7 +7,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
@@ -38,7 +37,6 @@ type search struct {
 // Run returns the records that somebody can mean with a text: see ops.Search. It also returns its view, which knows where these
 // records are, and how much work a bounded search has left.
 func Run(ctx context.Context, db record.Store, text string, o Options) (Result, *record.View, error) {
-	ctx = port.WithSurvey(ctx)
 	v, err := record.NewView(ctx, db)
 	if err != nil {
 		return Result{}, nil, err

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -12,7 +11,6 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/operating/backlog"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -51,19 +49,17 @@ func (t *teller) tell(ctx context.Context, s countersign.Subject) (relatives, er
 }
 
 func (t *teller) tellTrigger(ctx context.Context, scope countersign.Scope, name string) error {
-	all, err := t.DB.ReadQueue(port.WithSurvey(ctx), scope) // it counts no finished jobs
+	status, found, err := t.FindTriggerStatus(ctx, scope, name)
 	if err != nil {
 		return err
 	}
-	at := slices.IndexFunc(all, func(s occurrence.TriggerStatus) bool { return s.Trigger == name })
-	if at < 0 { // it is unknown, or has neither jobs nor settings
+	if !found { // it is unknown, or has neither jobs nor settings
 		i, _, err := t.ReadTrigger(ctx, scope, name)
 		if err == nil {
 			t.item(i)
 		}
 		return err
 	}
-	status := all[at]
 	i := record.TriggerItem(scope, status)
 	t.item(i)
 	t.noteAct(i.Subject, model.Pause, status.Settings.Paused)

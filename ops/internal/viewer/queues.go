@@ -23,7 +23,6 @@ func CheckQueues(ctx context.Context, db store.Backend) error {
 	if port.IsUnwrapped(db) {
 		return nil
 	}
-	ctx = port.Mark(ctx, func(m *port.Marks) { m.Survey = nil })
 	missing, err := findUnlistedQueues(ctx, db)
 	if err != nil || len(missing) == 0 {
 		return err

@@ -8,7 +8,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
@@ -66,10 +65,6 @@ var unfinishedMutants = []mutant{
 				(*all)[i].Lag--
 			}
 		}
-	})},
-	{"tells neither its time nor the ages of observers", inNeglect, sendsWith(func(ctx context.Context) context.Context {
-		ctx, _ = port.WithDetails(ctx)
-		return ctx
 	})},
 	{"keeps no refused deliveries", inNeglect, shows(func(page *ack.RefusedPage) { page.Deliveries = nil })},
 	{"sees only the kind with the oldest effects", "operations/a_large_backlog_hides_no_other_kind", shows(func(all *[]relay.Backlog) { *all = (*all)[:min(len(*all), 1)] })},

@@ -9,7 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -28,7 +28,7 @@ type observerBacklog struct {
 	row      schema.ObserverRow
 	sequence schema.SequenceRow // zero if it has no events yet
 	status   eventlog.ObserverStatus
-	detail   port.Detail
+	detail   inspect.ObserverDetail
 
 	partitions []schema.PartitionRow
 }
@@ -38,30 +38,37 @@ func (e *Events) ListObservers(ctx context.Context) ([]eventlog.ObserverStatus, 
 	if err := e.check(ctx, nil); err != nil {
 		return nil, err
 	}
-	backlogs, err := e.readBacklogs(ctx)
+	backlogs, err := readBacklogs(ctx, e.db)
 	if err != nil {
 		return nil, err
-	}
-	details := port.MarksOf(ctx).Details
-	if details != nil && len(backlogs) > 0 {
-		if err := findWaitingSince(ctx, e.db, backlogs); err != nil {
-			return nil, err
-		}
 	}
 	all := make([]eventlog.ObserverStatus, len(backlogs))
 	for i, b := range backlogs {
 		all[i] = b.status
-		key := b.status.Key
-		details.Set(port.Backlog{Name: key.Name, Namespace: key.Sequence.Namespace, Sequence: key.Sequence.Name}, b.detail)
 	}
-	slices.SortStableFunc(all, func(a, b eventlog.ObserverStatus) int { return cmp.Compare(b.Lag, a.Lag) })
 	return all, nil
 }
 
-// readBacklogs returns all observers with their lags and partitions.
-func (e *Events) readBacklogs(ctx context.Context) ([]*observerBacklog, error) {
+// ReadDetailedBacklog returns the observers of an [inspect.Backlog].
+func ReadDetailedBacklog(ctx context.Context, db driver.Reader) ([]inspect.ObserverBacklog, error) {
+	backlogs, err := readBacklogs(ctx, db)
+	if err != nil || len(backlogs) == 0 {
+		return nil, err
+	}
+	if err := findWaitingSince(ctx, db, backlogs); err != nil {
+		return nil, err
+	}
+	all := make([]inspect.ObserverBacklog, len(backlogs))
+	for i, b := range backlogs {
+		all[i] = inspect.ObserverBacklog{ObserverStatus: b.status, Detail: b.detail}
+	}
+	return all, nil
+}
+
+// readBacklogs returns all observers with their lags and partitions, the greatest lag first.
+func readBacklogs(ctx context.Context, db driver.Reader) ([]*observerBacklog, error) {
 	var observers []schema.ObserverRow
-	if err := table.Each(ctx, e.db, schema.ObserverTable, func(row schema.ObserverRow) { observers = append(observers, row) }); err != nil {
+	if err := table.Each(ctx, db, schema.ObserverTable, func(row schema.ObserverRow) { observers = append(observers, row) }); err != nil {
 		return nil, err
 	}
 	sequences := table.Find(schema.SequenceByName)
@@ -82,7 +89,7 @@ func (e *Events) readBacklogs(ctx context.Context) ([]*observerBacklog, error) {
 			moved.Add(schema.OwnerRow{Moved: 1})
 		}
 	}
-	if err := e.db.Read(ctx, &sequences.Read, &moved.Read, &partitions.Read); err != nil {
+	if err := db.Read(ctx, &sequences.Read, &moved.Read, &partitions.Read); err != nil {
 		return nil, err
 	}
 	for s := range sequences.Each {
@@ -93,7 +100,7 @@ func (e *Events) readBacklogs(ctx context.Context) ([]*observerBacklog, error) {
 	for i, o := range observers {
 		b := &observerBacklog{row: o, sequence: byName[o.State.Key.Sequence]}
 		b.status = eventlog.ObserverStatus{Key: o.State.Key, Holder: o.State.Holder, Lag: max(b.sequence.Next, o.Cursor()) - o.Cursor()}
-		b.detail.Cursor = o.Cursor()
+		b.detail = inspect.ObserverDetail{Cursor: o.Cursor(), HasCursor: true}
 		if b.readsFeed() { // only readers give numbers to owners, so the feed does not grow while all of them are dead
 			b.status.Lag += uint64(moved.Found.Len()) //nolint:gosec // it is a length
 			b.detail.IsCut = moved.Found.Len() == countedMoves
@@ -104,6 +111,7 @@ func (e *Events) readBacklogs(ctx context.Context) ([]*observerBacklog, error) {
 	for p := range partitions.Each {
 		byKey[p.Observer].addPartition(p)
 	}
+	slices.SortStableFunc(all, func(a, b *observerBacklog) int { return cmp.Compare(b.status.Lag, a.status.Lag) })
 	return all, nil
 }
 

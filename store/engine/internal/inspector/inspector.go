@@ -3,6 +3,7 @@ package inspector
 import (
 	"cmp"
 	"context"
+	"maps"
 	"math"
 	"slices"
 	"time"
@@ -52,6 +53,18 @@ func New(db driver.Driver, sealer *seal.Sealer) inspect.Reader {
 
 // Now implements [inspect.Reader].
 func (in *inspector) Now(ctx context.Context) (time.Time, error) { return in.db.Now(ctx) }
+
+// ListQueues implements [inspect.Reader].
+func (in *inspector) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
+	if _, err := in.keysOf(ctx, nil); err != nil { // it reads all queues
+		return nil, err
+	}
+	all := make([]countersign.Scope, 0, len(in.scopes))
+	for _, key := range slices.Sorted(maps.Keys(in.scopes)) {
+		all = append(all, in.scopes[key])
+	}
+	return all, nil
+}
 
 // keysOf returns the keys of those queues that exist.
 func (in *inspector) keysOf(ctx context.Context, scopes []countersign.Scope) ([]int64, error) {

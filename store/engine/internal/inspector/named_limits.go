@@ -23,9 +23,7 @@ const (
 	sampledLater   = 2_000
 )
 
-var (
-	limitKeysAfter = table.With(jobqueue.PlacesAfter, table.Show("queue_key number trigger_id phase at limit_key"))
-)
+var limitKeysAfter = table.With(jobqueue.PlacesAfter, table.Show("queue_key number trigger_id phase at limit_key"))
 
 // ReadNamedLimits implements [inspect.Reader].
 func (in *inspector) ReadNamedLimits(ctx context.Context, eventStore string) ([]inspect.NamedLimit, error) {
@@ -42,31 +40,13 @@ func (in *inspector) ReadNamedLimits(ctx context.Context, eventStore string) ([]
 	}
 	var all []inspect.NamedLimit
 	for row := range defined.Each {
-		limit := NamedLimitOf(row)
+		limit := limits.NamedLimitOf(row)
 		limit.Triggers = triggers[row.Name]
 		if len(limit.Triggers) > 0 {
 			all = append(all, limit)
 		}
 	}
 	return all, nil
-}
-
-// NamedLimitOf returns a limit without its triggers.
-func NamedLimitOf(row schema.LimitRow) inspect.NamedLimit {
-	return inspect.NamedLimit{EventStore: row.EventStore, Name: row.Name, Code: row.LimitOptions, Override: limitValuesOf(row.Override)}
-}
-
-// LimitKeyOf returns a key without its running jobs.
-func LimitKeyOf(row schema.LimitKeyRow, now time.Time) inspect.LimitKeyUse {
-	key := inspect.LimitKeyUse{Key: row.Key, Configured: limitValuesOf(row.Configured), Override: limitValuesOf(row.Override)}
-	if row.PausedUntil.After(now) {
-		key.PausedUntil = row.PausedUntil
-	}
-	return key
-}
-
-func limitValuesOf(column string) inspect.LimitValues {
-	return inspect.LimitValues(schema.DecodeLimitValues(column))
 }
 
 func limitRowOf(limit inspect.NamedLimit) schema.LimitRow {
@@ -151,7 +131,7 @@ func (in *inspector) readBusyKeys(ctx context.Context, limit inspect.NamedLimit,
 }
 
 func usedKeyOf(use *limits.Use, now time.Time) inspect.LimitKeyUse {
-	key := LimitKeyOf(use.Row, now)
+	key := limits.LimitKeyOf(use.Row, now)
 	key.Running = use.Running()
 	key.PausedUntil = use.PausedUntil(now)
 	key.IsFull = waits.IsFull(use, now)

@@ -12,7 +12,6 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/engine/internal/inspector/counts"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -250,9 +249,4 @@ func (in *inspector) FindGeneratedIDs(ctx context.Context, jobs []occurrence.Rea
 		isGenerated[ids[string(row.ID[:])]] = row.IsGenerated
 	}
 	return isGenerated, err
-}
-
-// ListQueues implements [inspect.Reader].
-func (in *inspector) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
-	return counts.ListQueues(ctx, in.db, nil)
 }

@@ -7,7 +7,6 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
-	"github.com/countersign/countersign/store/engine/internal/inspector"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -35,7 +34,7 @@ func ChangeNamedLimit(ctx context.Context, q *Queues, req inspect.ChangeNamedLim
 		if err != nil {
 			return err
 		}
-		d, err := req.Decide(inspector.NamedLimitOf(locked.limit), inspector.LimitKeyOf(locked.key, now))
+		d, err := req.Decide(limits.NamedLimitOf(locked.limit), limits.LimitKeyOf(locked.key, now))
 		if err != nil || d.Act.Action == "" {
 			return err
 		}

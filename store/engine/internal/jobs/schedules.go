@@ -35,10 +35,6 @@ func (q *Queues) ListSchedules(ctx context.Context, scope countersign.Scope) ([]
 	if err := q.check(ctx, scope.Check()); err != nil {
 		return nil, err
 	}
-	surveyed, ok, err := surveyOf(ctx, q).TakeSchedules(ctx, q.db, scope)
-	if ok || err != nil {
-		return surveyed, err
-	}
 	return q.scheduler.List(ctx, scope)
 }
 

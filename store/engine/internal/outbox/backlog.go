@@ -9,7 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -45,7 +45,7 @@ type outboxLeads struct {
 // A kindBacklog is what was found of one kind of effects.
 type kindBacklog struct {
 	relay.Backlog
-	detail          port.Detail
+	detail          inspect.EffectDetail
 	owners          map[int64]bool
 	failed          map[int64]bool // those of them whose first effect has failed
 	dueTimers       int            // that no claim has queued yet
@@ -60,38 +60,52 @@ func (r *Relays) ReadBacklog(ctx context.Context) ([]relay.Backlog, error) {
 	if err := r.check(ctx, nil); err != nil {
 		return nil, err
 	}
-	leads, err := readLeads(ctx, r.db)
+	backlogs, err := readBacklogs(ctx, r.db, false)
+	if err != nil {
+		return nil, err
+	}
+	all := []relay.Backlog{}
+	for _, b := range backlogs {
+		if b.Owners+b.Parked > 0 {
+			all = append(all, b.Backlog)
+		}
+	}
+	return all, nil
+}
+
+// ReadDetailedBacklog returns the effects of an [inspect.Backlog].
+func ReadDetailedBacklog(ctx context.Context, db driver.Driver) ([]inspect.EffectBacklog, error) {
+	return readBacklogs(ctx, db, true)
+}
+
+// readBacklogs returns all kinds that it has met. Counting their pending effects costs further reads.
+func readBacklogs(ctx context.Context, db driver.Driver, countsPending bool) (all []inspect.EffectBacklog, _ error) {
+	leads, err := readLeads(ctx, db)
 	if err != nil {
 		return nil, err
 	}
 	kinds := kindBacklogs{}
-	isCut, err := kinds.follow(ctx, r.db, leads)
+	isCut, err := kinds.follow(ctx, db, leads)
 	if err != nil {
 		return nil, err
 	}
 	if isCut {
-		if err := kinds.addHidden(ctx, r.db, leads.now); err != nil {
+		if err := kinds.addHidden(ctx, db, leads.now); err != nil {
 			return nil, err
 		}
 	}
-	if err := kinds.name(ctx, r.db); err != nil {
+	if err := kinds.name(ctx, db); err != nil {
 		return nil, err
 	}
-	details := port.MarksOf(ctx).Details
-	if details != nil {
-		if err := kinds.countPending(ctx, r.db, leads.now, !isCut); err != nil {
+	if countsPending {
+		if err := kinds.countPending(ctx, db, leads.now, !isCut); err != nil {
 			return nil, err
 		}
 	}
-	details.SetNow(leads.now)
-	all := []relay.Backlog{}
 	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
 		b := kinds[kind]
 		b.detail.IsCut = isCut || len(leads.marks) == relay.MaxBacklog || len(leads.parked) == relay.MaxBacklog
-		details.Set(port.Backlog{Name: kind}, b.detail)
-		if b.Owners+b.Parked > 0 {
-			all = append(all, b.Backlog)
-		}
+		all = append(all, inspect.EffectBacklog{Backlog: b.Backlog, Detail: b.detail})
 	}
 	return all, nil
 }

@@ -1,13 +1,19 @@
 package maintenance
 
 import (
+	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"time"
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/testing/neglect"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/storetest/internal/model"
@@ -50,6 +56,50 @@ func findNeglectedWork(t suite.T, h suite.Harness) {
 			t.Errorf("the overview must not have %s", line)
 		}
 	}
+	if p, isEngine := port.Of(db).(inspect.Port); isEngine {
+		comparePublicBacklog(t, p.NewReader(), db)
+	}
+}
+
+// comparePublicBacklog checks the public methods of a store whose overview does not come from them.
+func comparePublicBacklog(t suite.T, reader inspect.Reader, db backlog.Store) {
+	public := backlog.Plain{Store: db}
+	scopes, err := public.ListQueues(t.Context())
+	if err != nil {
+		t.Fatalf("ListQueues: %v", err)
+	}
+	req := inspect.ReadBacklog{Triggers: true, Schedules: true, Effects: true, Observers: true, Scopes: scopes}
+	want, wantErr := reader.Backlog(t.Context(), req)
+	got, err := public.Backlog(t.Context(), req)
+	if err := errors.Join(wantErr, err); err != nil {
+		t.Fatalf("read the backlog: %v", err)
+	}
+	if want, got := publicParts(want), publicParts(got); !reflect.DeepEqual(want, got) {
+		t.Errorf("ReadQueue, ListSchedules, ReadBacklog and ListObservers: want %+v, got %+v", want, got)
+	}
+}
+
+// publicParts returns what both readers tell of a backlog.
+func publicParts(b inspect.Backlog) (parts []any) {
+	for _, queue := range b.Queues {
+		for _, t := range queue.Triggers {
+			delete(t.Counts, occurrence.Completed)
+			delete(t.Counts, occurrence.Cancelled)
+			parts = append(parts, t.TriggerStatus)
+		}
+		for _, s := range queue.Schedules {
+			parts = append(parts, s)
+		}
+	}
+	for _, kind := range b.Effects {
+		if kind.Owners+kind.Parked > 0 {
+			parts = append(parts, kind.Backlog)
+		}
+	}
+	for _, o := range b.Observers {
+		parts = append(parts, o.ObserverStatus)
+	}
+	return parts
 }
 
 func findKindBehindBacklog(t suite.T, h suite.Harness) {

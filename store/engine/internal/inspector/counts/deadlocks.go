@@ -24,7 +24,6 @@ func suspectsOf(tallies []*tally) (suspects []schema.OccurrenceRow) {
 				suspects = append(suspects, schema.OccurrenceRowAt(t.Queue, parent.number))
 			}
 		}
-		t.orderedParents = nil // a survey keeps its tallies
 	}
 	slices.SortFunc(suspects, jobqueue.CompareRecording)
 	return suspects[:min(len(suspects), mostSuspects)]
@@ -64,7 +63,7 @@ func FindDeadlocks(ctx context.Context, db driver.Reader, scopes map[int64]count
 	if err != nil {
 		return nil, err
 	}
-	if err := countJobs(ctx, db, tallies, countedPhases{explained: jobqueue.Unfinished}, now); err != nil {
+	if err := countJobs(ctx, db, tallies, countedPhases{explained: jobqueue.Unfinished}, now, false); err != nil {
 		return nil, err
 	}
 	if err := countMoreDelayed(ctx, db, tallies, now); err != nil {

@@ -14,7 +14,7 @@ func DueJobs(ctx context.Context, db driver.Reader, triggers []schema.QueueTrigg
 	for i, row := range triggers {
 		tallies[i] = &tally{QueueTriggerRow: row}
 	}
-	if err := countJobs(ctx, db, tallies, countedPhases{plain: []schema.Phase{schema.Ready, schema.Delayed}}, now); err != nil {
+	if err := countJobs(ctx, db, tallies, countedPhases{plain: []schema.Phase{schema.Ready, schema.Delayed}}, now, false); err != nil {
 		return nil, err
 	}
 	due := make(map[schema.QueueTriggerKey]int, len(tallies))

@@ -6,8 +6,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -45,7 +45,7 @@ func countListed(ctx context.Context, db driver.Reader, scopes map[int64]counter
 	return err
 }
 
-func addListed(counts *port.ListedFlows, flow flows.Listed) {
+func addListed(counts *inspect.ListedFlows, flow flows.Listed) {
 	switch {
 	case flow.List == flowstore.ListOfWarnings:
 		counts.Warned++

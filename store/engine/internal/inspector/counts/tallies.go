@@ -7,7 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobwait"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -23,59 +23,41 @@ var (
 	defaultSettings = queuerules.WithDefaults(occurrence.Settings{})
 )
 
-// ListQueues returns the scopes of all queues. s can be nil.
-func ListQueues(ctx context.Context, db driver.Reader, s *Survey) ([]countersign.Scope, error) {
-	var queues []schema.QueueRow
-	all := []countersign.Scope{}
-	err := table.Each(ctx, db, schema.QueueTable, func(row schema.QueueRow) {
-		queues = append(queues, row)
-		all = append(all, row.Scope)
-	})
-	if s != nil && err == nil {
-		s.begin(queues)
-	}
-	return all, err
-}
-
-// ReadQueue returns the statuses of a queue's triggers. Unless s is nil, it counts no finished jobs.
-func ReadQueue(ctx context.Context, db driver.Reader, s *Survey, scope countersign.Scope) ([]occurrence.TriggerStatus, error) {
-	states := allStates
-	if s != nil {
-		states = openStates
-		found, ok, err := s.takeTallies(ctx, db, scope)
-		if err != nil {
-			return nil, err
-		}
-		if ok {
-			return report(ctx, scope, found, states), nil
-		}
-	}
+// ReadQueue returns the statuses of a queue's triggers, with the counts of all states.
+func ReadQueue(ctx context.Context, db driver.Reader, scope countersign.Scope) ([]occurrence.TriggerStatus, error) {
 	known, err := jobqueue.ReadAll(ctx, db, scope)
 	if err != nil {
 		return nil, err
 	}
-	byQueue, err := readTallies(ctx, db, known.Scopes, known.Triggers, states)
+	tallies, err := readTallies(ctx, db, known, allStates, false)
 	if err != nil {
 		return nil, err
 	}
-	var found []*tally
-	for _, tallies := range byQueue { // there is one queue at most
-		found = tallies
-	}
-	return report(ctx, scope, found, states), nil
-}
-
-// report returns the statuses of a queue's triggers, and gives their details to a caller that asks for them.
-func report(ctx context.Context, scope countersign.Scope, tallies []*tally, states []occurrence.State) []occurrence.TriggerStatus {
-	details := port.MarksOf(ctx).Details
 	all := make([]occurrence.TriggerStatus, len(tallies))
 	for i, t := range tallies {
-		all[i] = t.status(states)
-		if details != nil {
-			details.Set(port.Backlog{Name: t.Trigger}, t.detail(scope))
-		}
+		all[i] = t.status(allStates)
 	}
-	return all
+	return all, nil
+}
+
+// ReadBacklogs returns the unfinished jobs of the triggers in some queues, by the keys of the queues. All queues share
+// their reads. isRough is that of [inspect.ReadBacklog].
+func ReadBacklogs(ctx context.Context, db driver.Reader, queues []schema.QueueRow, isRough bool) (map[int64][]inspect.TriggerBacklog, error) {
+	triggers, err := jobqueue.ReadTriggersOf(ctx, db, queues)
+	if err != nil {
+		return nil, err
+	}
+	known := jobqueue.View{Scopes: make(map[int64]countersign.Scope, len(queues)), Triggers: triggers}
+	for _, queue := range queues {
+		known.Scopes[queue.Key] = queue.Scope
+	}
+	tallies, err := readTallies(ctx, db, known, openStates, isRough)
+	byQueue := map[int64][]inspect.TriggerBacklog{}
+	for _, t := range tallies {
+		backlog := inspect.TriggerBacklog{TriggerStatus: t.status(openStates), Detail: t.detail(known.Scopes[t.Queue])}
+		byQueue[t.Queue] = append(byQueue[t.Queue], backlog)
+	}
+	return byQueue, err
 }
 
 // A tally is what was counted of a trigger in a queue.
@@ -89,7 +71,7 @@ type tally struct {
 
 	deadlocked []string // the idempotency ids of such flows, the oldest first
 	oldSteps   int      // see [countOldSteps]
-	listed     port.ListedFlows
+	listed     inspect.ListedFlows
 }
 
 // jobCounts come from one snapshot, unless they are cut.
@@ -135,9 +117,10 @@ type countedPhases struct {
 	explained []schema.Phase // with the rows, for their [waitCounts]
 }
 
-// readTallies returns the tallies of triggers by the keys of their queues, with the counts of some states. It leaves out triggers
-// that have neither jobs nor settings.
-func readTallies(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerRow, states []occurrence.State) (map[int64][]*tally, error) {
+// readTallies returns the tallies of triggers, with the counts of some states. It leaves out triggers that have neither
+// jobs nor settings.
+func readTallies(ctx context.Context, db driver.Reader, known jobqueue.View, states []occurrence.State, isRough bool) ([]*tally, error) {
+	scopes, triggers := known.Scopes, known.Triggers
 	if len(triggers) == 0 {
 		return nil, nil
 	}
@@ -155,7 +138,7 @@ func readTallies(ctx context.Context, db driver.Reader, scopes map[int64]counter
 			phases.plain = append(phases.plain, jobqueue.PhasesOf[state]...)
 		}
 	}
-	if err := countJobs(ctx, db, tallies, phases, now); err != nil {
+	if err := countJobs(ctx, db, tallies, phases, now, isRough); err != nil {
 		return nil, err
 	}
 	if err := countMoreDelayed(ctx, db, tallies, now); err != nil {
@@ -182,18 +165,12 @@ func readTallies(ctx context.Context, db driver.Reader, scopes map[int64]counter
 	if err := readErrors(ctx, db, tallies); err != nil {
 		return nil, err
 	}
-	all := map[int64][]*tally{}
-	for _, t := range tallies {
-		if t.hasJobs || t.hasSettings() {
-			all[t.Queue] = append(all[t.Queue], t)
-		}
-	}
-	return all, nil
+	return slices.DeleteFunc(tallies, func(t *tally) bool { return !t.hasJobs && !t.hasSettings() }), nil
 }
 
-func (t *tally) detail(scope countersign.Scope) port.Detail {
+func (t *tally) detail(scope countersign.Scope) inspect.TriggerDetail {
 	due := t.counts[schema.Ready] + t.counts[schema.Delayed] - t.later
-	d := port.Detail{
+	d := inspect.TriggerDetail{
 		Later:     min(t.later, max(occurrence.MaxCount-due, 0)), // the count of waiting jobs is cut as a whole
 		Next:      t.next,
 		Held:      min(t.held, occurrence.MaxCount),
@@ -264,7 +241,7 @@ const (
 	// countedAtOnce is the most rows that one read of countJobs can return.
 	countedAtOnce = 100_000
 
-	// roughlyCounted is how many jobs the triggers with a backlog share: see [port.Marks].RoughCounts.
+	// roughlyCounted is how many jobs the triggers with a backlog share: see [inspect.ReadBacklog].IsRough.
 	roughlyCounted = 25_000
 )
 
@@ -273,11 +250,11 @@ var countLimits = []int{16, 128, 1024, occurrence.MaxCount}
 
 // countJobs counts the jobs of triggers in some phases. A trigger that reaches a limit is counted anew with the next one, so that all
 // its counts come from one snapshot.
-func countJobs(ctx context.Context, db driver.Reader, tallies []*tally, phases countedPhases, now time.Time) error {
+func countJobs(ctx context.Context, db driver.Reader, tallies []*tally, phases countedPhases, now time.Time, isRough bool) error {
 	ranges := len(phases.plain) + len(phases.explained) // of each trigger
 	reached := 0
 	for _, limit := range countLimits {
-		if reached > 0 && len(tallies) > 0 && port.MarksOf(ctx).RoughCounts {
+		if reached > 0 && len(tallies) > 0 && isRough {
 			limit = min(limit, roughlyCounted/len(tallies))
 		}
 		if limit < 2*reached { // not worth another read

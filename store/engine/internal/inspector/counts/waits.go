@@ -30,7 +30,7 @@ type waitCounts struct {
 	byWait   map[jobwait.Wait]int // until settleReasons, "due" has all jobs that are due by their own facts
 	ordered  []orderedJob         // those of them that have an order key
 	orders   waits.OrderKeys
-	waitsFor map[string]int // see Waits of [port.Detail]
+	waitsFor map[string]int // see Waits of [inspect.TriggerDetail]
 
 	held, heldLater int    // the held jobs; and of these, those that are not due
 	firstHeld       uint64 // the least number of a held job
@@ -41,7 +41,7 @@ type waitCounts struct {
 
 	dueByKey map[string]dueJobs // by limit key. Those among ordered are added by settleReasons
 
-	// These are set by settleReasons: see [port.Detail].
+	// These are set by settleReasons: see [inspect.TriggerDetail].
 	limitedRetries int
 	byLimit        map[string]int
 	otherLimit     string
