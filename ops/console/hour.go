@@ -2,7 +2,6 @@ package console
 
 import (
 	"cmp"
-	"math"
 	"slices"
 	"time"
 
@@ -26,7 +25,7 @@ type hourCard struct {
 	AllURL  string    // if there are more rows than are shown
 	Streaks []streakCard
 
-	IsEstimate, IsPartial bool // of some number
+	IsPartial bool // of some number
 }
 
 type hourTotal struct {
@@ -42,8 +41,9 @@ type hourRow struct {
 
 // An hourNumber is a count with the link to its list.
 type hourNumber struct {
-	inspect.OutcomeTotal
-	URL string
+	Jobs      int
+	IsPartial bool
+	URL       string
 }
 
 // IsShortened reports whether retention has left less than an hour.
@@ -59,12 +59,10 @@ func (r *request) hourCard(h *lastHour, groups []*group, shown section, byTenant
 	}
 	card := &hourCard{Until: h.until, Period: h.until.Sub(h.since), Streaks: r.streakCards(h, groups, byTenant)}
 	all := ops.Filter{Kind: countersign.JobSubject}
-	kinds := groups
-	if byTenant { // an estimate can be right only for all tenants together
+	if byTenant {
 		all.Name = inspect.ExactName(groups[0].Name)
-		kinds = []*group{mergeTenants(groups)}
 	}
-	card.addTotals(h, kinds, all)
+	card.addTotals(h, groups, all)
 
 	if r.query.Get("kind") != "" { // the page's pager is for both tables
 		groups = shown.Groups
@@ -72,7 +70,6 @@ func (r *request) hourCard(h *lastHour, groups []*group, shown section, byTenant
 	for _, g := range groups {
 		if row := h.rowOf(g); !row.Completed.IsZero() || !row.Failed.IsZero() || !row.Cancelled.IsZero() {
 			card.Rows = append(card.Rows, row)
-			card.noteAccuracy(row.Completed, row.Failed, row.Cancelled)
 		}
 	}
 	slices.SortStableFunc(card.Rows, func(a, b hourRow) int { return cmp.Compare(b.Failed.Jobs, a.Failed.Jobs) })
@@ -83,23 +80,14 @@ func (r *request) hourCard(h *lastHour, groups []*group, shown section, byTenant
 	return card
 }
 
-// mergeTenants returns a group with the name and all scopes of the groups of one kind.
-func mergeTenants(groups []*group) *group {
-	merged := &group{Place: ops.Place{Name: groups[0].Name}}
-	for _, g := range groups {
-		merged.scopes = append(merged.scopes, g.scopes...)
-	}
-	return merged
-}
-
 // addTotals adds the sums and the chart. Failed jobs and failed flows have different lists, so each has its own number.
-func (c *hourCard) addTotals(h *lastHour, kinds []*group, all ops.Filter) {
+func (c *hourCard) addTotals(h *lastHour, groups []*group, all ops.Filter) {
 	var sum inspect.OutcomeCounts
 	failed := map[occurrence.State]*inspect.OutcomeSeries{}
-	for _, kind := range kinds {
-		counts := h.countsOf(kind)
+	for _, g := range groups {
+		counts := h.countsOf(g)
 		addCounts(&sum, &counts)
-		state := failedStateOf(kind.Name)
+		state := failedStateOf(g.Name)
 		if failed[state] == nil {
 			failed[state] = &inspect.OutcomeSeries{}
 		}
@@ -107,9 +95,9 @@ func (c *hourCard) addTotals(h *lastHour, kinds []*group, all ops.Filter) {
 	}
 	add := func(label string, t tone, series *inspect.OutcomeSeries, state occurrence.State) {
 		if series != nil {
-			number := hourNumber{series.Total(), h.listLink(all, state)}
+			number := hourNumber{series.Total(), series.IsPartial, h.listLink(all, state)}
 			c.Totals = append(c.Totals, hourTotal{label, t, number})
-			c.noteAccuracy(number)
+			c.IsPartial = c.IsPartial || number.IsPartial
 		}
 	}
 	add("Completed", good, &sum[inspect.Completed], occurrence.Completed)
@@ -117,13 +105,6 @@ func (c *hourCard) addTotals(h *lastHour, kinds []*group, all ops.Filter) {
 	add("Failed flows", bad, failed[stateFailed], stateFailed)
 	add("Cancelled", neutral, &sum[inspect.Cancelled], occurrence.Cancelled)
 	c.Chart = newHourChart(&sum, h.since, c.Period)
-}
-
-func (c *hourCard) noteAccuracy(numbers ...hourNumber) {
-	for _, n := range numbers {
-		c.IsEstimate = c.IsEstimate || n.IsEstimate
-		c.IsPartial = c.IsPartial || n.IsPartial
-	}
 }
 
 // failedStateOf returns the state of the list with the failures of a trigger.
@@ -137,12 +118,7 @@ func failedStateOf(trigger string) occurrence.State {
 func (h *lastHour) rowOf(g *group) hourRow {
 	counts := h.countsOf(g)
 	number := func(outcome inspect.Outcome, state occurrence.State) hourNumber {
-		series := &counts[outcome]
-		total := series.Total()
-		if series.IsBorrowed && len(g.scopes) == 1 { // a tenant must not show the failures of others
-			total = series.LowerBound()
-		}
-		return hourNumber{total, h.listLink(g.filter(), state)}
+		return hourNumber{counts[outcome].Total(), counts[outcome].IsPartial, h.listLink(g.filter(), state)}
 	}
 	return hourRow{
 		Group:     g,
@@ -185,22 +161,18 @@ func addCounts(sum, counts *inspect.OutcomeCounts) {
 }
 
 // IsZero reports whether it is certain that no job has ended in this way.
-func (n hourNumber) IsZero() bool { return n.Jobs == 0 && !n.IsEstimate && !n.IsPartial }
+func (n hourNumber) IsZero() bool { return n.Jobs == 0 && !n.IsPartial }
 
 // HasSome reports whether a job was seen.
 func (n hourNumber) HasSome() bool { return n.Jobs > 0 }
 
 // Label returns the count as it is shown.
-func (n hourNumber) Label() string { return formatOutcomes(n.OutcomeTotal) }
+func (n hourNumber) Label() string { return formatOutcomes(n.Jobs, n.IsPartial) }
 
-// formatOutcomes formats a number of jobs with the marks of its accuracy. An estimate has two significant digits.
-func formatOutcomes(n inspect.OutcomeTotal) string {
-	switch {
-	case n.Jobs == 0 && (n.IsEstimate || n.IsPartial):
+// formatOutcomes formats a number of jobs. "At least 0" says nothing, so it is a question mark.
+func formatOutcomes(jobs int, isPartial bool) string {
+	if jobs == 0 && isPartial {
 		return "?"
-	case n.IsEstimate:
-		unit := math.Pow10(max(int(math.Log10(n.Jobs))-1, 0))
-		return "~" + formatCount(max(int(math.Round(n.Jobs/unit)*unit), 1), n.IsPartial)
 	}
-	return formatCount(int(n.Jobs), n.IsPartial)
+	return formatCount(jobs, isPartial)
 }

@@ -25,7 +25,6 @@ type chartBar struct {
 type chartBlock struct {
 	X, Y, Height int
 	Tone         tone
-	IsEstimate   bool
 }
 
 const (
@@ -42,15 +41,15 @@ var chartSeries = []struct {
 }{{inspect.Completed, "completed", good}, {inspect.Cancelled, "cancelled", neutral}, {inspect.Failed, "failed", bad}}
 
 func newHourChart(counts *inspect.OutcomeCounts, since time.Time, period time.Duration) hourChart {
-	var heights [inspect.OutcomeBuckets]float64
-	var highest float64
+	var heights [inspect.OutcomeBuckets]int
+	var highest int
 	for i := range heights {
 		for outcome := range counts {
 			heights[i] += counts[outcome].Buckets[i]
 		}
 		highest = max(highest, heights[i])
 	}
-	top := roundUpForAxis(highest)
+	top := roundUpForAxis(float64(highest))
 	chart := hourChart{Top: formatNumber(int(top)), Bucket: period / inspect.OutcomeBuckets}
 	for i, height := range heights {
 		if height > 0 {
@@ -70,11 +69,10 @@ func newChartBar(counts *inspect.OutcomeCounts, bucket int, top float64, start t
 		if jobs == 0 {
 			continue
 		}
-		height := max(int(math.Round(jobs/top*chartSize)), minBlockHeight)
+		height := max(int(math.Round(float64(jobs)/top*chartSize)), minBlockHeight)
 		y -= height
-		bar.Blocks = append(bar.Blocks, chartBlock{X: bucket*barPitch + 1, Y: y, Height: height, Tone: s.tone, IsEstimate: series.IsEstimate})
-		total := inspect.OutcomeTotal{Jobs: jobs, IsEstimate: series.IsEstimate, IsPartial: series.IsPartial}
-		clauses = append(clauses, formatOutcomes(total)+" "+s.word)
+		bar.Blocks = append(bar.Blocks, chartBlock{X: bucket*barPitch + 1, Y: y, Height: height, Tone: s.tone})
+		clauses = append(clauses, formatOutcomes(jobs, series.IsPartial)+" "+s.word)
 	}
 	bar.Title = fmt.Sprintf("From %s UTC: %s", start.UTC().Format(time.TimeOnly), strings.Join(clauses, ", "))
 	return bar

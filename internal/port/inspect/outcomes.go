@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"math"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -50,14 +49,8 @@ type OutcomeCounts [NumOutcomes]OutcomeSeries
 
 // An OutcomeSeries says how many jobs have ended with one outcome.
 type OutcomeSeries struct {
-	Buckets [OutcomeBuckets]float64 // the oldest first; only an estimate has fractions
-
-	Counted  int     // the jobs in Buckets that were read
-	Variance float64 // of the sum of Buckets, from the chance in samples; that of several series is the sum of theirs
-
-	IsEstimate bool // a part was extrapolated from a sample
-	IsBorrowed bool // a part of that is the average of other tenants, which is only right in a sum of all tenants
-	IsPartial  bool // a part is not known, and is left out
+	Buckets   [OutcomeBuckets]int // the oldest first
+	IsPartial bool                // there can be more jobs than were counted
 }
 
 // Add adds another series.
@@ -65,39 +58,15 @@ func (s *OutcomeSeries) Add(other *OutcomeSeries) {
 	for i, jobs := range other.Buckets {
 		s.Buckets[i] += jobs
 	}
-	s.Counted += other.Counted
-	s.Variance += other.Variance
-	s.IsEstimate = s.IsEstimate || other.IsEstimate
-	s.IsBorrowed = s.IsBorrowed || other.IsBorrowed
 	s.IsPartial = s.IsPartial || other.IsPartial
 }
 
-// An OutcomeTotal is the number of jobs in a series, with its accuracy.
-type OutcomeTotal struct {
-	Jobs                  float64
-	IsEstimate, IsPartial bool
-}
-
-// Total returns the sum of the buckets. An estimate is good enough if three standard deviations are within a fifth of
-// it. Otherwise Total subtracts two of them, and returns that as a lower bound.
-func (s *OutcomeSeries) Total() OutcomeTotal {
-	var jobs float64
+// Total returns the sum of the buckets.
+func (s *OutcomeSeries) Total() (jobs int) {
 	for _, n := range s.Buckets {
 		jobs += n
 	}
-	deviation := math.Sqrt(s.Variance)
-	switch {
-	case 3*deviation <= jobs/5:
-		return OutcomeTotal{Jobs: jobs, IsEstimate: s.IsEstimate, IsPartial: s.IsPartial}
-	case jobs-2*deviation > float64(s.Counted):
-		return OutcomeTotal{Jobs: jobs - 2*deviation, IsEstimate: true, IsPartial: true}
-	}
-	return s.LowerBound()
-}
-
-// LowerBound returns only the jobs that were read.
-func (s *OutcomeSeries) LowerBound() OutcomeTotal {
-	return OutcomeTotal{Jobs: float64(s.Counted), IsPartial: true}
+	return jobs
 }
 
 // A FailureStreak is the latest flows of a kind, which have all failed.

@@ -62,7 +62,7 @@ type Reader interface {
 	ReadPartitions(ctx context.Context, reqs []eventlog.ReadPartitions) (map[eventlog.ObserverKey][]eventlog.Partition, error)
 
 	// CountOutcomes counts the jobs that have ended in a period. The number of rows that it reads is bounded, whatever
-	// the number of jobs. The result says which counts that has made inexact.
+	// the number of jobs. The result says which counts are therefore partial.
 	CountOutcomes(ctx context.Context, req CountOutcomes) (OutcomeReport, error)
 
 	// FindFailureStreaks returns a streak for each kind whose latest flows in these queues have all failed, sorted by

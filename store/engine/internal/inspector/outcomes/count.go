@@ -11,20 +11,21 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A driver can't count, so each job costs a row. Count spends a budget of rows in four steps:
+// A driver can't count, so each job costs a row. Count spends a budget of rows in three steps:
 //
-//  1. It reads the first row of each range in the period, where a range is one phase of a kind in a queue. An empty
+//  1. It reads the latest row of each range in the period, where a range is one phase of a kind in a queue. An empty
 //     range costs no row, so idle tenants are free. If too many tenants are busy, it skips the remaining ones. The
-//     kinds take turns, so each kind has some tenants that were read.
+//     kinds are read round-robin, so each kind has some tenants that were read.
 //  2. It looks for streaks of failed flows. They come this early because they must not depend on what is left.
-//  3. It reads on in all ranges that have more rows, with equal shares. So a small range, such as the quarantined jobs
-//     of a busy kind, is counted exactly beside a large one.
-//  4. It estimates the rest of the large ranges from samples: see estimate.go.
+//  3. It reads the latest rows of the busy ranges, with equal shares of the budget. Those that have filled their
+//     shares are read again with what the others have left. So a small range, such as the quarantined jobs of a busy
+//     kind, is counted exactly beside a large one.
 //
-// No row is counted twice, and each count that lacks a row says so. The reads don't share a snapshot, so a job that is
-// retried or pruned meanwhile can be in two counts or in none.
+// A count that lacks rows lacks the earliest ones, and says that it is partial. The reads don't share a snapshot, so a
+// job that is retried or pruned meanwhile can be in two counts or in none.
 
 const (
 	// maxRows is the budget, including the rows of the queues. It is below the 25,000 rows with which an overview
@@ -34,8 +35,7 @@ const (
 	// minJobRows is left for jobs however many queues there are. An overview then reads several rows for each queue.
 	minJobRows = 8_000
 
-	triggersPerRead = 200   // in the first step
-	maxRowsPerRead  = 4_000 // in the third step, because the row of a failed flow has its error
+	triggersPerRead = 200 // in the first step
 )
 
 var (
@@ -43,12 +43,25 @@ var (
 	phasesOfJobs  = append([]schema.Phase{schema.Quarantined}, phasesOfFlows...) // a flow is held instead
 )
 
+// endedRows is for the ranges of which the index alone does not tell enough. Only its error tells a failed flow from a
+// completed one, and only ended_at has the end of a job that was cancelled while it ran.
+var endedRows = table.With(lastDueFirst, table.Show("queue_key number trigger_id phase at last_error ended_at"))
+
 // A counter is one call of [Count].
 type counter struct {
-	db     *meteredReader
-	budget int
-	period period
-	report inspect.OutcomeReport
+	db         *meteredReader
+	budget     int
+	start, end int64 // of the period, in µs; end is just after it
+	report     inspect.OutcomeReport
+}
+
+// A rangeCount is what the last read of a range has counted.
+type rangeCount struct {
+	dueRange
+	scope  countersign.Scope
+	rows   int
+	isCut  bool                   // the range can have more rows in the period
+	counts *inspect.OutcomeCounts // nil without rows
 }
 
 // A meteredReader counts the rows that it reads.
@@ -71,71 +84,49 @@ func Count(ctx context.Context, db driver.Reader, queues map[countersign.Scope]i
 	c := &counter{
 		db:     &meteredReader{Reader: db},
 		budget: max(maxRows-len(queues), minJobRows),
-		period: period{req.Since.UnixMicro(), req.Until.UnixMicro() + 1},
+		start:  req.Since.UnixMicro(),
+		end:    req.Until.UnixMicro() + 1,
 		report: inspect.OutcomeReport{
 			Counts:  map[inspect.QueueTrigger]*inspect.OutcomeCounts{},
 			Skipped: map[inspect.QueueTrigger]bool{},
 		},
 	}
-	open, err := c.findBusyRanges(ctx, queues, inSampleOrder(req.Triggers, queues))
+	busy, err := c.findBusyRanges(ctx, queues, roundRobin(req.Triggers, queues))
 	if err != nil {
 		return inspect.OutcomeReport{}, err
 	}
-	if err := c.findStreaks(ctx, open, req.StreakLength); err != nil {
+	if err := c.findStreaks(ctx, busy, req.StreakLength); err != nil {
 		return inspect.OutcomeReport{}, err
 	}
-	open, err = c.countExactly(ctx, open)
-	if err != nil {
+	if err := c.countBusyRanges(ctx, busy); err != nil {
 		return inspect.OutcomeReport{}, err
 	}
-	if err := c.estimate(ctx, open); err != nil {
-		return inspect.OutcomeReport{}, err
+	for _, r := range busy {
+		c.addToReport(r)
 	}
 	return c.report, nil
 }
 
-func (c *counter) rowsLeft() int { return c.budget - c.db.rows }
-
-// inSampleOrder returns the triggers whose queues exist. The kinds take turns, and the tenants of a kind are shuffled,
-// because their names and ages can go with their sizes. The order is the same each time, so estimates don't jump.
-func inSampleOrder(triggers []inspect.QueueTrigger, queues map[countersign.Scope]int64) []inspect.QueueTrigger {
-	type shuffled struct {
-		inspect.QueueTrigger
-		hash uint64
-	}
-	var all []shuffled
+// roundRobin returns the triggers whose queues exist: the first tenant of each kind, then the second one, and so on.
+func roundRobin(triggers []inspect.QueueTrigger, queues map[countersign.Scope]int64) []inspect.QueueTrigger {
+	var rounds [][]inspect.QueueTrigger
+	taken := map[string]int{}
 	for _, t := range triggers {
-		if key, exists := queues[t.Scope]; exists {
-			all = append(all, shuffled{t, uint64(key) * 0x9e3779b97f4a7c15}) // Fibonacci hashing
+		if _, exists := queues[t.Scope]; !exists {
+			continue
 		}
-	}
-	slices.SortStableFunc(all, func(a, b shuffled) int { return cmp.Compare(a.hash, b.hash) })
-	ordered := make([]inspect.QueueTrigger, len(all))
-	for i, t := range all {
-		ordered[i] = t.QueueTrigger
-	}
-	return roundRobin(ordered, func(t inspect.QueueTrigger) string { return t.Trigger })
-}
-
-// roundRobin returns the first item of each group, then the second one of each, and so on.
-func roundRobin[T any, G comparable](items []T, groupOf func(T) G) []T {
-	var rounds [][]T
-	taken := map[G]int{}
-	for _, item := range items {
-		group := groupOf(item)
-		round := taken[group]
-		taken[group]++
+		round := taken[t.Trigger]
+		taken[t.Trigger]++
 		if round == len(rounds) {
 			rounds = append(rounds, nil)
 		}
-		rounds[round] = append(rounds[round], item)
+		rounds[round] = append(rounds[round], t)
 	}
 	return slices.Concat(rounds...)
 }
 
-// findBusyRanges is the first step. It returns a span for each range that can have more rows.
-func (c *counter) findBusyRanges(ctx context.Context, queues map[countersign.Scope]int64, triggers []inspect.QueueTrigger) ([]*span, error) {
-	var open []*span
+// findBusyRanges is the first step. It returns the ranges that have a row.
+func (c *counter) findBusyRanges(ctx context.Context, queues map[countersign.Scope]int64, triggers []inspect.QueueTrigger) (busy []*rangeCount, _ error) {
 	for some := range slices.Chunk(triggers, triggersPerRead) {
 		if c.db.rows >= c.budget/5 {
 			for _, t := range some {
@@ -143,44 +134,34 @@ func (c *counter) findBusyRanges(ctx context.Context, queues map[countersign.Sco
 			}
 			continue
 		}
-		var spans []*span
+		var ranges []*rangeCount
 		for _, t := range some {
 			c.report.Counts[t] = nil
-			spans = append(spans, c.wholeSpans(t, queues[t.Scope])...)
+			phases := phasesOfJobs
+			if jobstep.IsFlow(t.Trigger) {
+				phases = phasesOfFlows
+			}
+			key := schema.QueueTriggerKey{Queue: queues[t.Scope], Trigger: t.Trigger}
+			for _, phase := range phases {
+				ranges = append(ranges, &rangeCount{dueRange: dueRange{key, phase}, scope: t.Scope})
+			}
 		}
-		if err := c.advance(ctx, spans, 1); err != nil {
+		if err := c.countLatest(ctx, ranges, 1); err != nil {
 			return nil, err
 		}
-		open = append(open, openSpans(spans)...)
+		busy = append(busy, onlyCut(ranges)...)
 	}
-	return open, nil
+	return busy, nil
 }
 
-// wholeSpans returns a span of the whole period for each range of a trigger.
-func (c *counter) wholeSpans(t inspect.QueueTrigger, queue int64) []*span {
-	phases := phasesOfJobs
-	if jobstep.IsFlow(t.Trigger) {
-		phases = phasesOfFlows
-	}
-	spans := make([]*span, len(phases))
-	for i, phase := range phases {
-		p := c.period
-		if phase == schema.Cancelled { // a job that was cancelled while it ran can stand at the end of its lease
-			p.end += occurrence.MaxLease.Microseconds()
-		}
-		spans[i] = newSpan(dueRange{schema.QueueTriggerKey{Queue: queue, Trigger: t.Trigger}, phase}, t.Scope, p)
-	}
-	return spans
-}
-
-// findStreaks is the second step. open has each range of flows with a row in the period.
-func (c *counter) findStreaks(ctx context.Context, open []*span, length int) error {
-	search := streakSearch{db: c.db, scopes: map[int64]countersign.Scope{}, since: c.period.start, length: length}
+// findStreaks is the second step.
+func (c *counter) findStreaks(ctx context.Context, busy []*rangeCount, length int) error {
+	search := streakSearch{db: c.db, scopes: map[int64]countersign.Scope{}, since: c.start, length: length}
 	var ranges []dueRange
-	for _, s := range open {
-		if jobstep.IsFlow(s.Trigger) && slices.Contains(phasesOfStreaks, s.phase) {
-			search.scopes[s.Queue] = s.scope
-			ranges = append(ranges, s.dueRange)
+	for _, r := range busy {
+		if jobstep.IsFlow(r.Trigger) && slices.Contains(phasesOfStreaks, r.phase) {
+			search.scopes[r.Queue] = r.scope
+			ranges = append(ranges, r.dueRange)
 		}
 	}
 	found, err := search.find(ctx, ranges)
@@ -190,48 +171,85 @@ func (c *counter) findStreaks(ctx context.Context, open []*span, length int) err
 	return err
 }
 
-// countExactly is the third step. It returns the spans that can still have more rows.
-func (c *counter) countExactly(ctx context.Context, open []*span) ([]*span, error) {
-	open = slices.DeleteFunc(open, (*span).hasPrunedFlows) // more of their rows would tell nothing new
-	keptForSamples := c.budget * 2 / 5
-	for len(open) > 0 {
-		limit := min(c.rowsLeft()-keptForSamples, maxRowsPerRead) / len(open)
-		if limit < 1 {
+// countBusyRanges is the third step.
+func (c *counter) countBusyRanges(ctx context.Context, busy []*rangeCount) error {
+	// More rows of pruned flows would tell nothing new, so their ranges stay cut.
+	open := slices.DeleteFunc(slices.Clone(busy), (*rangeCount).hasPrunedFlows)
+	for reached := 1; len(open) > 0; open = onlyCut(open) {
+		limit := min((c.budget-c.db.rows)/len(open), occurrence.MaxCount)
+		if limit <= reached {
 			break
 		}
-		if err := c.advance(ctx, open, limit); err != nil {
-			return nil, err
+		reached = limit
+		if err := c.countLatest(ctx, open, limit); err != nil {
+			return err
 		}
-		open = openSpans(open)
 	}
-	return open, nil
+	return nil
 }
 
-// countsOf returns the counts of a span's trigger.
-func (c *counter) countsOf(s *span) *inspect.OutcomeCounts {
-	t := inspect.QueueTrigger{Scope: s.scope, Trigger: s.Trigger}
-	if c.report.Counts[t] == nil {
-		c.report.Counts[t] = &inspect.OutcomeCounts{}
-	}
-	return c.report.Counts[t]
+func onlyCut(ranges []*rangeCount) []*rangeCount {
+	return slices.DeleteFunc(slices.Clone(ranges), func(r *rangeCount) bool { return !r.isCut })
 }
 
-// count adds a job that was read to its bucket.
-func (c *counter) count(s *span, job endedJob) {
-	if job.endedAt < c.period.start || job.endedAt >= c.period.end {
+// countLatest counts the latest rows of each range anew, at most limit of each.
+func (c *counter) countLatest(ctx context.Context, ranges []*rangeCount, limit int) error {
+	fromIndex := table.Find(lastDueFirst)
+	fromRows := table.Find(endedRows)
+	byRange := make(map[dueRange]*rangeCount, len(ranges))
+	for _, r := range ranges {
+		*r = rangeCount{dueRange: r.dueRange, scope: r.scope}
+		byRange[r.dueRange] = r
+		read := fromIndex
+		if r.hasFlowResults() || r.phase == schema.Cancelled {
+			read = fromRows
+		}
+		read.Limit = limit
+		read.Add(r.lookUp(c.start))
+	}
+	if err := c.db.Read(ctx, &fromIndex.Read, &fromRows.Read); err != nil {
+		return err
+	}
+	for _, read := range []*table.Read[schema.OccurrenceRow]{fromIndex, fromRows} {
+		for row := range read.Each {
+			r := byRange[rangeOf(row)]
+			r.rows++
+			r.isCut = r.rows == limit
+			c.countJob(r, &row)
+		}
+	}
+	return nil
+}
+
+// countJob adds a job to its bucket, if it has ended in the period.
+func (c *counter) countJob(r *rangeCount, row *schema.OccurrenceRow) {
+	if r.counts == nil {
+		r.counts = &inspect.OutcomeCounts{}
+	}
+	endedAt := row.At
+	if row.IsStopping() { // it stands at the end of its lease
+		endedAt = row.EndedAt.UnixMicro()
+	}
+	if endedAt < c.start || endedAt >= c.end || r.hasPrunedFlows() {
 		return
 	}
-	counts := c.countsOf(s)
-	if s.hasPrunedFlows() {
-		counts[inspect.Completed].IsPartial = true
-		counts[inspect.Failed].IsPartial = true
-		return
-	}
-	outcome := s.outcome()
-	if job.isFailedFlow {
+	outcome := r.outcome()
+	if r.hasFlowResults() && row.LastError != "" {
 		outcome = inspect.Failed
 	}
-	bucket := (job.endedAt - c.period.start) * inspect.OutcomeBuckets / c.period.length()
-	counts[outcome].Buckets[bucket]++
-	counts[outcome].Counted++
+	r.counts[outcome].Buckets[(endedAt-c.start)*inspect.OutcomeBuckets/(c.end-c.start)]++
+}
+
+// addToReport adds the counts of a range to those of its trigger.
+func (c *counter) addToReport(r *rangeCount) {
+	if r.counts == nil { // its jobs were pruned or retried meanwhile
+		return
+	}
+	t := inspect.QueueTrigger{Scope: r.scope, Trigger: r.Trigger}
+	sum := cmp.Or(c.report.Counts[t], &inspect.OutcomeCounts{})
+	c.report.Counts[t] = sum
+	for _, outcome := range r.outcomes() {
+		r.counts[outcome].IsPartial = r.isCut
+		sum[outcome].Add(&r.counts[outcome])
+	}
 }

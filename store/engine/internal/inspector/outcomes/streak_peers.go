@@ -45,7 +45,7 @@ func hasWaitingPeer(ctx context.Context, db driver.Reader, triggers []schema.Que
 			continue
 		}
 		for _, phase := range waitingPhases {
-			ofWaiting = append(ofWaiting, dueRange{t.Key(), phase}.lookUp(position{at: math.MinInt64}))
+			ofWaiting = append(ofWaiting, dueRange{t.Key(), phase}.lookUp(math.MinInt64))
 		}
 		ofStarts = append(ofStarts, schema.OccurrenceRowAt(t.Queue, first.Number-1))
 	}

@@ -70,7 +70,7 @@ func (s streakSearch) find(ctx context.Context, ranges []dueRange) ([][]schema.O
 		}
 		var lookUps []schema.OccurrenceRow
 		for _, head := range heads[trigger] {
-			lookUps = append(lookUps, rangeOf(head).lookUp(position{at: s.since}))
+			lookUps = append(lookUps, rangeOf(head).lookUp(s.since))
 		}
 		latest, err := merge.First(ctx, s.db, lookUps, s.length)
 		if err != nil {
@@ -91,7 +91,7 @@ func (s streakSearch) readHeads(ctx context.Context, ranges []dueRange) (map[str
 		read := table.Find(latestFlows)
 		read.Limit = 1
 		for _, r := range some {
-			read.Add(r.lookUp(position{at: s.since}))
+			read.Add(r.lookUp(s.since))
 		}
 		if err := s.db.Read(ctx, &read.Read); err != nil {
 			return nil, err
