@@ -379,6 +379,9 @@ SELECT
     WHEN d.state = 'effect_indeterminate' THEN COALESCE((d.record::json ->> 'attempted_at')::timestamptz, d.received_at)
     WHEN d.state = 'effect_confirmed' AND d.reference IS NULL THEN d.evidenced_at
     WHEN d.state = 'terminal_failure' OR d.reference IS NOT NULL OR d.lease_until > pg_catalog.now() THEN NULL
+    -- Attempts that fail don't make a gate's message younger.
+    WHEN d.state = 'reserved' AND (d.attempts > 1 OR (d.attempts = 1 AND (d.record::json ->> 'unanswered') IS NULL)) AND pg_catalog.substr(d.message, 1, 17) <> 'countersign.call:'
+      THEN GREATEST(d.received_at, COALESCE(d.operator_at, d.received_at))
     ELSE COALESCE(d.lease_until, d.reserved_at, d.received_at)
   END,
   pg_catalog.left(d.message, GREATEST(pg_catalog.strpos(d.message, ':') - 1, 0)),
@@ -511,7 +514,7 @@ SELECT
     ELSE 'its observer catches up'
   END,
   subject,
-  CASE WHEN state <> 'quarantined' AND retry_at <= pg_catalog.now() THEN retry_at END,
+  CASE WHEN state <> 'quarantined' AND retry_at <= pg_catalog.now() THEN LEAST(retry_at, COALESCE(lasts_since, retry_at)) ELSE lasts_since END,
   observer,
   NULL::text,
   NULL::timestamptz,
@@ -520,7 +523,39 @@ SELECT
   0,
   CASE WHEN state = 'retrying' THEN 1 ELSE 0 END,
   CASE WHEN state = 'quarantined' THEN 1 ELSE 0 END
-FROM {s}.stuck_partitions
+FROM (
+  -- A failure lasts once its delay has reached the cap, which takes 10 attempts and 511 seconds. The commits of a busy
+  -- owner restart its attempts, so there the age of the first unhandled record decides.
+  SELECT f.*,
+    CASE
+      WHEN f.state <> 'retrying' THEN NULL
+      WHEN f.attempts >= 10 THEN CASE WHEN f.first_at < pg_catalog.now() - interval '511 seconds' THEN f.first_at ELSE pg_catalog.now() - interval '511 seconds' END
+      WHEN f.last_at > f.first_at AND f.last_at >= pg_catalog.now() - interval '1800 seconds' AND GREATEST(f.first_at, f.created_at) <= pg_catalog.now() - interval '511 seconds'
+        THEN GREATEST(f.first_at, f.created_at)
+    END AS lasts_since
+  FROM (
+    SELECT m.*, pg_catalog.to_timestamp(m.fence / 1e6) AS created_at,
+      CASE
+        WHEN m.event_store <> 'countersign:feeds' THEN m.since
+        WHEN m.through >= m.position OR m.closed = 2 THEN pg_catalog.to_timestamp(COALESCE(c.erased_at, c.closed_at) / 1e6)
+        ELSE pg_catalog.to_timestamp(CASE m.mode WHEN 1 THEN h.committed_at ELSE n.committed_at END / 1e6)
+      END AS first_at,
+      pg_catalog.to_timestamp(COALESCE(c.erased_at, c.closed_at, l.committed_at, n.committed_at) / 1e6) AS last_at
+    FROM (
+      SELECT p.*, o.fence, w.owner_key, w.mode, w.position, w.closed,
+        CASE WHEN pg_catalog.substr(o.name, 1, 11) = 'projection/' THEN GREATEST(COALESCE(k.through, 0), COALESCE(g.through, 0)) ELSE GREATEST(w.position, 1) - 1 END AS through
+      FROM {s}.stuck_partitions p
+      JOIN {s}.observers o ON o.event_store = p.event_store AND o.namespace = p.namespace AND o.sequence = p.sequence AND o.name = p.observer
+      LEFT JOIN {s}.owners w ON p.event_store = 'countersign:feeds' AND w.owner_id = p.source
+      LEFT JOIN {s}.checkpoints k ON k.projection = pg_catalog.substr(o.name, 12) AND k.owner_id = w.owner_id
+      LEFT JOIN {s}.paged_checkpoints g ON g.projection = pg_catalog.substr(o.name, 12) AND g.owner_id = w.owner_id AND g.observer_key = o.observer_key
+    ) m
+    LEFT JOIN {s}.history h ON h.owner_key = m.owner_key AND h.position = m.through + 1
+    LEFT JOIN {s}.history l ON l.owner_key = m.owner_key AND l.position = m.position
+    LEFT JOIN {s}.snapshots n ON n.owner_key = m.owner_key
+    LEFT JOIN {s}.closed_owners c ON c.owner_key = m.owner_key
+  ) f
+) p
 UNION ALL
 SELECT
   -- The first fence of an observer is the time of its creation.

@@ -365,6 +365,9 @@ SELECT
     WHEN d.state = 'effect_indeterminate' THEN COALESCE(strftime('%Y-%m-%d %H:%M:%f', json_extract(d.record, '$.attempted_at')), d.received_at)
     WHEN d.state = 'effect_confirmed' AND d.reference IS NULL THEN d.evidenced_at
     WHEN d.state = 'terminal_failure' OR d.reference IS NOT NULL OR d.lease_until > strftime('%Y-%m-%d %H:%M:%f', 'now') THEN NULL
+    -- Attempts that fail don't make a gate's message younger.
+    WHEN d.state = 'reserved' AND (d.attempts > 1 OR (d.attempts = 1 AND json_extract(d.record, '$.unanswered') IS NULL)) AND substr(d.message, 1, 17) <> 'countersign.call:'
+      THEN max(d.received_at, COALESCE(d.operator_at, d.received_at))
     ELSE COALESCE(d.lease_until, d.reserved_at, d.received_at)
   END,
   substr(d.message, 1, max(instr(d.message, ':') - 1, 0)),
@@ -498,7 +501,7 @@ SELECT
     ELSE 'its observer catches up'
   END,
   subject,
-  CASE WHEN state <> 'quarantined' AND retry_at <= strftime('%Y-%m-%d %H:%M:%f', 'now') THEN retry_at END,
+  CASE WHEN state <> 'quarantined' AND retry_at <= strftime('%Y-%m-%d %H:%M:%f', 'now') THEN min(retry_at, COALESCE(lasts_since, retry_at)) ELSE lasts_since END,
   observer,
   NULL,
   NULL,
@@ -507,7 +510,39 @@ SELECT
   0,
   CASE WHEN state = 'retrying' THEN 1 ELSE 0 END,
   CASE WHEN state = 'quarantined' THEN 1 ELSE 0 END
-FROM {p}stuck_partitions
+FROM (
+  -- A failure lasts once its delay has reached the cap, which takes 10 attempts and 511 seconds. The commits of a busy
+  -- owner restart its attempts, so there the age of the first unhandled record decides.
+  SELECT f.*,
+    CASE
+      WHEN f.state <> 'retrying' THEN NULL
+      WHEN f.attempts >= 10 THEN CASE WHEN f.first_at < strftime('%Y-%m-%d %H:%M:%f', 'now', '-511 seconds') THEN f.first_at ELSE strftime('%Y-%m-%d %H:%M:%f', 'now', '-511 seconds') END
+      WHEN f.last_at > f.first_at AND f.last_at >= strftime('%Y-%m-%d %H:%M:%f', 'now', '-1800 seconds') AND max(f.first_at, f.created_at) <= strftime('%Y-%m-%d %H:%M:%f', 'now', '-511 seconds')
+        THEN max(f.first_at, f.created_at)
+    END AS lasts_since
+  FROM (
+    SELECT m.*, strftime('%Y-%m-%d %H:%M:%f', m.fence / 1000 / 1e3, 'unixepoch') AS created_at,
+      CASE
+        WHEN m.event_store <> 'countersign:feeds' THEN m.since
+        WHEN m.through >= m.position OR m.closed = 2 THEN strftime('%Y-%m-%d %H:%M:%f', COALESCE(c.erased_at, c.closed_at) / 1000 / 1e3, 'unixepoch')
+        ELSE strftime('%Y-%m-%d %H:%M:%f', CASE m.mode WHEN 1 THEN h.committed_at ELSE n.committed_at END / 1000 / 1e3, 'unixepoch')
+      END AS first_at,
+      strftime('%Y-%m-%d %H:%M:%f', COALESCE(c.erased_at, c.closed_at, l.committed_at, n.committed_at) / 1000 / 1e3, 'unixepoch') AS last_at
+    FROM (
+      SELECT p.*, o.fence, w.owner_key, w.mode, w.position, w.closed,
+        CASE WHEN substr(o.name, 1, 11) = 'projection/' THEN max(COALESCE(k.through, 0), COALESCE(g.through, 0)) ELSE max(w.position, 1) - 1 END AS through
+      FROM {p}stuck_partitions p
+      JOIN {p}observers o ON o.event_store = p.event_store AND o.namespace = p.namespace AND o.sequence = p.sequence AND o.name = p.observer
+      LEFT JOIN {p}owners w ON p.event_store = 'countersign:feeds' AND w.owner_id = p.source
+      LEFT JOIN {p}checkpoints k ON k.projection = substr(o.name, 12) AND k.owner_id = w.owner_id
+      LEFT JOIN {p}paged_checkpoints g ON g.projection = substr(o.name, 12) AND g.owner_id = w.owner_id AND g.observer_key = o.observer_key
+    ) m
+    LEFT JOIN {p}history h ON h.owner_key = m.owner_key AND h.position = m.through + 1
+    LEFT JOIN {p}history l ON l.owner_key = m.owner_key AND l.position = m.position
+    LEFT JOIN {p}snapshots n ON n.owner_key = m.owner_key
+    LEFT JOIN {p}closed_owners c ON c.owner_key = m.owner_key
+  ) f
+) p
 UNION ALL
 SELECT
   -- The first fence of an observer is the time of its creation.
