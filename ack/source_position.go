@@ -6,9 +6,8 @@ import (
 	"github.com/countersign/countersign/ack/internal/keys"
 )
 
-// A position in a stream identifies a message only until the stream is created again. The first
-// message at a position has the position as its key, which is all that older releases look for.
-// Later ones have a second key with the broker's timestamp.
+// A position in a stream identifies a message only until the stream is created again. The first message at a position
+// has the position as its key, which is stored format. Later ones have a second key with the broker's timestamp.
 
 // keyIsPosition reports whether another message can have had the key before. A source that wraps
 // another one and sets a key of its own turns that off.

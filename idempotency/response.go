@@ -18,8 +18,8 @@ type response struct {
 	Body   []byte      `json:"body"`
 	// Trailer has the keys as the handler has set them, with or without [http.TrailerPrefix].
 	Trailer http.Header `json:"trailer,omitempty"`
-	// Content is the request's hash for [CompareContent], if it has one. The record's own hash stays that
-	// of the bytes, which processes of every release compare.
+	// Content is the request's hash for [CompareContent], if it has one. The record's own hash stays that of the bytes,
+	// which is stored format.
 	Content string `json:"content,omitempty"`
 }
 

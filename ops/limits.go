@@ -51,8 +51,7 @@ type ChangedLimits = model.ChangedLimits
 // A tenant can have limits of its own, from Configure. A reset that ends an override goes back to those, and a reset without an override
 // removes them.
 //
-// On a store that is not built on package engine, and after a worker of an older release has claimed the kind with options, a limit
-// holds only until the program changes that same limit.
+// On a store that is not built on package engine, a limit holds only until the program changes that same limit.
 //
 // If the limits are not as they were seen, the error is a [*ChangedError]. Only if db is no [store.Transactor] and not built on package
 // engine, two changes in the same instant can both pass that check.

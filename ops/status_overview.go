@@ -100,8 +100,8 @@ type Place struct {
 	Unread     int `json:"unread,omitzero"`     // flows with [Item].Unread. They need attention, but that does not make them Stuck
 	Warned     int `json:"warned,omitzero"`     // the same of flows with an [Item].Warning
 
-	// NoListedProcess says that work is waiting or a schedule exists, and that no running process of [ReadProcesses] handles it. A
-	// process that is not listed there can still do so, such as one of an older release. It is false for gates, erasures and new_jobs.
+	// NoListedProcess says that work is waiting or a schedule exists, and that no running process of [ReadProcesses]
+	// handles it. A process that is not listed there can still do so. It is false for gates, erasures and new_jobs.
 	NoListedProcess bool `json:"no_listed_process,omitzero"`
 
 	Abandoned   int `json:"abandoned,omitzero"`    // of Waiting, the jobs that have lost their worker

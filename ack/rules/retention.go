@@ -36,8 +36,8 @@ func mayBePruned(req ack.AdmitDelivery, prunedThrough, now time.Time) bool {
 	return req.Terms.KeepFor > 0 && now.Sub(req.PublishedAt) > req.Terms.KeepFor
 }
 
-// lastSeen returns the time from which a record's retention counts: its latest publication, delivery or reservation. It has no field
-// of its own, because an older release would drop that when it writes the record.
+// lastSeen returns the time from which a record's retention counts: its latest publication, delivery or reservation.
+// Stored records have no field for it.
 func lastSeen(r ack.Record) time.Time {
 	return latest(r.ReceivedAt, r.ReservedAt, r.ExpiresAt.Add(-r.Terms.KeepFor))
 }

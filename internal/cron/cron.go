@@ -1,7 +1,7 @@
 // Package cron reads the expressions of schedules, and finds their ticks.
 //
-// Expressions are stored, and several releases tick them side by side. So what release 1c69713 could read keeps its ticks:
-// the same parser reads it, and newer syntax is rewritten for that parser.
+// Expressions are stored, so what release 0.2 could read keeps its ticks: the same parser reads it, and newer syntax is
+// rewritten for that parser.
 package cron
 
 import (

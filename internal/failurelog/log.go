@@ -3,8 +3,8 @@
 // A log is a JSON array inside the job's column acts. Claims and counts read that column for many jobs, so a log is small, and stays
 // text until somebody adds to it or shows it.
 //
-// A failure writes the job's row anyway, so a success pays nothing for the log. A job that is completed or cancelled drops it, because
-// an older release would neither prune nor erase it there.
+// A failure writes the job's row anyway, so a success pays nothing for the log. A job that is completed or cancelled
+// drops it, because its errors can quote the payload.
 package failurelog
 
 import (

@@ -38,7 +38,7 @@ func (k Kind) IsOfFlow() bool {
 	return false
 }
 
-// FlowTrigger returns the trigger of the flows with a name. No worker of an older release has a handler for it.
+// FlowTrigger returns the trigger of the flows with a name.
 func FlowTrigger(name string) string { return flowPrefix + name }
 
 // FlowName is the inverse of [FlowTrigger]. isFlow is false for the triggers of other jobs.

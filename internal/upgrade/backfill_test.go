@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/cron"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
@@ -45,6 +46,7 @@ type agedStore struct {
 
 func newAgedStore(t *testing.T, db engine.Store) *agedStore {
 	s := &agedStore{T: t, Store: db, leftovers: map[string][][]any{}}
+	s.addFlows()
 	s.addJobs()
 	s.addEffects()
 	s.addCheckpoints()
@@ -53,6 +55,50 @@ func newAgedStore(t *testing.T, db engine.Store) *agedStore {
 	require.NoError(t, db.SetSchedule(t.Context(), occurrence.SetSchedule{Schedule: monthly}))
 	s.sound = s.lines(db)
 	return s
+}
+
+var (
+	shipFlow = flow.Define[int, int]("ship", flow.Options{})
+	packFlow = flow.Define[int, int]("pack", flow.Options{})
+)
+
+// addFlows prunes a child before its parent, whose pruning deletes it. It leaves the parent's kind paused.
+func (s *agedStore) addFlows() {
+	ctx := s.Context()
+	scope := countersign.DefaultScope()
+	worker := occurrence.NewWorker(s.Store, scope, occurrence.WorkerOptions{})
+	packer := occurrence.NewWorker(s.Store, scope, occurrence.WorkerOptions{})
+	packFlow.Handle(packer, func(_ *flow.Run, n int) (int, error) { return n, nil })
+	shipFlow.Handle(worker, func(f *flow.Run, n int) (int, error) {
+		child, _ := packFlow.StartChild(f, "pack", n)
+		return child.Wait(f, "packed")
+	})
+	_, err := shipFlow.Start(ctx, s.Store, 1, &occurrence.RecordOptions{ID: "named"})
+	require.NoError(s, err)
+	_, err = worker.RunDue(ctx)
+	require.NoError(s, err)
+	finishAndPrune := func(w *occurrence.Worker) {
+		_, err := w.RunDue(ctx)
+		require.NoError(s, err)
+		one := occurrence.PruneOccurrences{Scope: scope, State: occurrence.Completed, Age: time.Nanosecond, Limit: 1}
+		require.Eventually(s, func() bool {
+			count, err := s.PruneOccurrences(ctx, one)
+			return assert.NoError(s, err) && count == 1
+		}, processes.Patience, 10*time.Millisecond)
+	}
+	finishAndPrune(packer)
+	before := map[string][][]any{"occurrences": s.rows("occurrences"), "occurrence_ids": s.rows("occurrence_ids")}
+	finishAndPrune(worker)
+	for name, rows := range before {
+		parent := s.rows(name)
+		require.Len(s, parent, 1)
+		isParent := func(row []any) bool { return assert.ObjectsAreEqual(row[:2], parent[0][:2]) }
+		s.leftovers[name] = slices.DeleteFunc(rows, isParent)
+		require.Len(s, s.leftovers[name], 1)
+	}
+	pause := occurrence.ConfigureTrigger{Scope: scope, Trigger: shipFlow.Trigger(), Pause: true, Operator: "ann"}
+	_, err = s.ConfigureTrigger(ctx, pause)
+	require.NoError(s, err)
 }
 
 // addJobs leaves more than a page of jobs, in each unfinished phase, and an order key whose first job has ended.
@@ -147,6 +193,12 @@ func (s *agedStore) age() {
 			job["at"] = int64(1 << 40) // blocked
 		}
 	})
+	s.edit("queue_triggers", func(kind map[string]any) {
+		if kind["trigger_id"] == packFlow.Trigger() {
+			kind["paused_by"] = "countersign.flow"
+			kind["paused_at"] = int64(1)
+		}
+	})
 	s.edit("relay_marks", func(mark map[string]any) { mark["kind"] = wrongKind })
 	s.edit("relay_leases", func(lease map[string]any) { lease["kind"] = "another" })
 	s.edit("schedules", func(schedule map[string]any) {
@@ -164,7 +216,13 @@ func (s *agedStore) age() {
 func (s *agedStore) rows(table string) (all [][]any) {
 	for row, err := range engine.Rows(s.Context(), s.Store, tableOf(table)) {
 		require.NoError(s, err)
-		all = append(all, slices.Clone(row))
+		row = slices.Clone(row)
+		for i, value := range row {
+			if b, ok := value.([]byte); ok && b == nil { // SQLite reads an empty blob so, and would write a null
+				row[i] = []byte{}
+			}
+		}
+		all = append(all, row)
 	}
 	require.NotEmpty(s, all, table)
 	return all

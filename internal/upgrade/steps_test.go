@@ -9,9 +9,12 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/release"
+	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
 // steps returns a line for each step of the schemas: the database, the step, and the SHA-256 of its statements.
@@ -32,6 +35,24 @@ func countSteps(t *testing.T, version, kind string) (n int) {
 		}
 	}
 	return n
+}
+
+// releasedMongoVersion is the schema version of the newest release on MongoDB.
+const releasedMongoVersion = 4
+
+// A store can shut out a release only if that knows fewer steps than its successor.
+func TestEachReleaseAddsAStep(t *testing.T) {
+	t.Parallel()
+	const advice = `add a step: see "Change the schema" in MAINTAINING.md`
+	newest := release.Newest.Short()
+	assert.Greater(t, len(sqlite.Migrations()), countSteps(t, newest, "sqlite"), advice)
+	assert.Greater(t, len(postgres.Migrations()), countSteps(t, newest, "postgres"), advice)
+
+	db, err := newPlace(t, "mongo").Open(t.Context())
+	require.NoError(t, err)
+	defer func() { require.NoError(t, db.Close()) }()
+	versions := db.(*mongo.Store).Database().Collection(mongo.DefaultPrefix + "schema")
+	assert.NoError(t, versions.FindOne(t.Context(), bson.M{"_id": releasedMongoVersion + 1}).Err(), advice)
 }
 
 // A migrated store demands more steps than the newest release has, so that no release opens it.

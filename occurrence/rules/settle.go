@@ -206,7 +206,7 @@ func decideWait(i Item, r occurrence.ReleaseOccurrence, limit int, now time.Time
 	if r.Until.After(now) {
 		i.wait(r.Until.UTC().Truncate(time.Microsecond))
 	}
-	if i.DueAt.After(now) { // without a reason, the view unfinished_work and release 1d212f7b would take it for a sleep
+	if i.DueAt.After(now) { // without a reason, the view unfinished_work would take it for a sleep
 		i.WaitReason = string(jobwait.Scheduled)
 	}
 	return written(i)

@@ -16,8 +16,7 @@ import (
 	"github.com/countersign/countersign/ops/internal/filterfield"
 )
 
-// firstKinds are the words that always mean a kind. The others give way to a file or a trigger of that name, which release 1c69713 has
-// taken them for.
+// firstKinds are the words that always mean a kind. The others give way to a file or a trigger of that name.
 var firstKinds = []string{countersign.JobSubject, countersign.EffectSubject, countersign.PartitionSubject, countersign.DeliverySubject}
 
 // kinds are those that list has, with the words that operators use for them.
@@ -211,8 +210,8 @@ const (
 	pagesOfSearch      = 10 // for each mostOfPage of the limit
 )
 
-// isSearch reports whether a filter can pass over any number of finished records, and may stop early. -name and -since can too, but
-// release 8df8771 reads on with them, and scripts rely on its results.
+// isSearch reports whether a filter can pass over any number of finished records, and may stop early. -name and -since
+// can too, but they promise complete results.
 func isSearch(f ops.Filter) bool {
 	f.Since = time.Time{}
 	return filterfield.IsSearch(f) || f.State == stateFailed

@@ -14,8 +14,8 @@ import (
 // Claims that wrote the row of their job kind in their transactions would run one after another. So they check and change that row
 // after their commits, outside any transaction, where the server queues the writes and holds the row for no round trip.
 //
-// A claim that counts the leases under the lock of that row, as those of older releases do, can't exceed the limit together with
-// such a one. One of three things holds for it:
+// A claim that counts the leases under the lock of that row can't exceed the limit together with such a one. One of
+// three things holds for it:
 //
 //   - Its snapshot is newer than the commit, so it counts these leases.
 //   - It commits before the confirmation, which then checks the number that it has stored.

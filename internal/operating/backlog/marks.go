@@ -54,7 +54,7 @@ func (r *reader) readMarks(ctx context.Context, letters deadletter.Store, gates 
 			wanted = append(wanted, port.Work{Kind: kind, Name: handler})
 		}
 	}
-	isUnhandled, err := r.findUnhandled(ctx, wanted) // a consumer of 1d212f7b is not listed, and takes no marks either
+	isUnhandled, err := r.findUnhandled(ctx, wanted)
 	if err != nil {
 		return err
 	}

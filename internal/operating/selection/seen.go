@@ -67,8 +67,8 @@ func IsAsSeen(action, seen, now string) bool {
 	if MarkFor(action, seen) == MarkFor(action, now) {
 		return true
 	}
-	// The two can have different sets of marks, for example if an older release has made one of them. A signal can
-	// arrive without a new epoch, so the exact mark says nothing about a dismissal.
+	// The two can have different sets of marks, because the marks depend on the state. A signal can arrive without a
+	// new epoch, so the exact mark says nothing about a dismissal.
 	return action != dismiss && MarkFor("", seen) == MarkFor("", now)
 }
 

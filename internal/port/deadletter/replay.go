@@ -74,8 +74,8 @@ type Taker struct {
 	IsGate  bool // a gate and a handler of ack.Once can have one name, and leave each other's letters alone
 }
 
-// A Mark asks the consumer of a letter to handle it again. Its JSON is stored format. It has names only, because 1d212f7b leaves it
-// behind when it erases the letter.
+// A Mark asks the consumer of a letter to handle it again. Its JSON is stored format. It has names only, so it needs no
+// erasure.
 type Mark struct {
 	Handler  string    `json:"handler"`
 	Key      string    `json:"key"`

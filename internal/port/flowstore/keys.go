@@ -2,9 +2,9 @@ package flowstore
 
 import "time"
 
-// KeyLifetime is how long the other system is trusted to know the idempotency key of a Step. Many providers forget one after 24
-// hours. It is stored format, because the Until of a begun Step is the time of its first attempt plus KeyLifetime. Older releases keep
-// that field when they write the step again, and would drop a new one.
+// KeyLifetime is how long the other system is trusted to know the idempotency key of a Step. Many providers forget one
+// after 24 hours. It is stored format, because the Until of a begun Step is the time of its first attempt plus
+// KeyLifetime.
 const KeyLifetime = 24 * time.Hour
 
 // FirstSentAt returns when a Step, or the undo of one, was first sent with its key. It is zero for a step of another kind, and for a

@@ -22,8 +22,7 @@ import (
 // The keys are ordered so that one range has nearly all that a run needs, and nothing that grows with the number of rounds. It
 // begins with the round's first step. The inbox leads to the signals, and the steps to their calls and closings.
 //
-// The end of the first round also stores the step [ContinuedName], which stays as long as the flow. Verify requires it, also in
-// release 6918a618.
+// The end of the first round also stores the step [ContinuedName], which stays as long as the flow. Verify requires it.
 
 // A Round is the current round of a flow. The first one has no receipt.
 type Round struct {
@@ -46,7 +45,6 @@ type Round struct {
 	Idle int `json:"idle,omitzero"`
 
 	// FollowsWork says that the previous round has neither waited nor taken a signal, but has worked for a minute.
-	// Release 0.8 ignores it, and counts its own such rounds as idle.
 	FollowsWork bool `json:"follows_work,omitzero"`
 
 	FiredDeadlines []time.Time `json:"fired,omitzero"` // of the previous round: see [FiredDeadlines]

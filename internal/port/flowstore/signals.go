@@ -10,8 +10,8 @@ import (
 	"github.com/countersign/countersign/receipt"
 )
 
-// A Closing says that a wait closes its signal. The signal is closed once that step has an outcome, has a signal to take, or has
-// reached its deadline. It has a receipt of its own, because release 1d212f7b drops unknown fields when it writes a step or the head.
+// A Closing says that a wait closes its signal. The signal is closed once that step has an outcome, has a signal to
+// take, or has reached its deadline. It has a receipt of its own.
 //
 // Without a Step, the signal is open again, because the code has changed that wait into a plain one.
 type Closing struct {

@@ -21,8 +21,8 @@ func LockToErase(ctx context.Context, tx driver.Tx, key once.Key) (*schema.Answe
 	return readAnswer(ctx, tx, lockAnswer, key)
 }
 
-// Erase empties a locked answer, and reports whether it had content. No JSON is empty. So older releases report it as unreadable,
-// too, and don't run the handler either.
+// Erase empties a locked answer, and reports whether it had content. No JSON is empty, so an empty answer is an erased
+// one.
 func Erase(ctx context.Context, tx driver.Tx, row schema.AnswerRow) (hadData bool, err error) {
 	if len(row.Answer) == 0 {
 		return false, nil

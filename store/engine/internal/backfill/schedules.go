@@ -2,7 +2,6 @@ package backfill
 
 import (
 	"context"
-	"slices"
 	"strings"
 	"time"
 
@@ -15,11 +14,17 @@ import (
 
 const scheduleColumns = "queue_key schedule_id trigger_id cron time_zone missed last_error"
 
-var (
-	schedulesAfter = table.NewQuery(schema.ScheduleTable, "", "queue_key schedule_id", table.Show(scheduleColumns))
-	lockSchedule   = table.NewQuery(schema.ScheduleTable, "queue_key schedule_id", "", table.Locked, table.Show(scheduleColumns))
-	setLastError   = table.Setting(&schema.ScheduleTable.Table, "last_error")
-)
+var scheduleRepair = rowRepair[schema.ScheduleRow]{
+	after: table.NewQuery(schema.ScheduleTable, "", "queue_key schedule_id", table.Show(scheduleColumns)),
+	lock:  table.NewQuery(schema.ScheduleTable, "queue_key schedule_id", "", table.Locked, table.Show(scheduleColumns)),
+	table: schema.ScheduleTable,
+	set:   table.Setting(&schema.ScheduleTable.Table, "last_error"),
+	fix: func(row *schema.ScheduleRow) bool {
+		isFalse := hasFalseSyntaxError(*row)
+		row.LastError = ""
+		return isFalse
+	},
+}
 
 // clearSyntaxErrors clears the errors that workers of 1c69713 and 8df8771 have left in schedules with a newer syntax.
 //
@@ -27,34 +32,10 @@ var (
 func clearSyntaxErrors(ctx context.Context, db driver.Driver, at *position) (isLast bool, err error) {
 	after := schema.ScheduleRow{Queue: at.Key}
 	after.ID = at.Name
-	page := table.Find(schedulesAfter, after)
-	page.Limit = pageRows
-	if err := db.Read(ctx, &page.Read); err != nil {
-		return false, err
-	}
-	for row := range page.Each {
-		at.Key = row.Queue
-		at.Name = row.ID
-	}
-	isLast = page.Found.Len() < pageRows
-	wrong := slices.DeleteFunc(page.Rows(), func(row schema.ScheduleRow) bool { return !hasFalseSyntaxError(row) })
-	if len(wrong) == 0 {
-		return isLast, nil
-	}
-	return isLast, change(ctx, db, func(ctx context.Context, tx driver.Tx) error {
-		locked := table.Find(lockSchedule, wrong...)
-		if err := tx.Read(ctx, &locked.Read); err != nil {
-			return err
-		}
-		cleared := table.Update(schema.ScheduleTable, setLastError)
-		for row := range locked.Each {
-			if hasFalseSyntaxError(row) {
-				row.LastError = ""
-				cleared.Add(row)
-			}
-		}
-		return tx.Write(ctx, cleared.Write)
-	})
+	last, isLast, err := scheduleRepair.page(ctx, db, after)
+	at.Key = last.Queue
+	at.Name = last.ID
+	return isLast, err
 }
 
 func hasFalseSyntaxError(row schema.ScheduleRow) bool {

@@ -182,7 +182,7 @@ func (b *appendBatch) reserveMissing(ctx context.Context, tx driver.Tx) (reserve
 	return len(missing) > 0, nil
 }
 
-// reservation returns the name that stands for a sequence. Without partitions, older releases reserve it too.
+// reservation returns the name that stands for a sequence.
 func (b *appendBatch) reservation(s eventlog.Sequence) string {
 	if !b.keyMaker.HasPartitions() {
 		return "sequence\x00" + notice(s)

@@ -231,8 +231,8 @@ func (f *openFlow) addHistory(receipts []receipt.Receipt) {
 	}
 }
 
-// readChildren reads the jobs of the unfinished children that flows are about to wait for. It does not lock them: a child that ends
-// by itself locks its parent, and so does an operator of this release.
+// readChildren reads the jobs of the unfinished children that flows are about to wait for. It does not lock them: a
+// child that ends by itself locks its parent, and so does an operator.
 func (b *batch) readChildren(ctx context.Context, tx driver.Tx) error {
 	jobs := table.Find(childState)
 	parents := map[jobqueue.JobKey]*openFlow{}

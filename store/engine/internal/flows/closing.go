@@ -18,8 +18,8 @@ import (
 //   - A signal is refused if the wait has its outcome, has another signal to take, or has reached its deadline.
 //   - The wait's timeout is refused if a signal has come in time. The run may have read the history before that was committed.
 //
-// The receipt of a closing only names the step. Whether the signal is closed follows from the history, because release 1d212f7b sends
-// signals and ends waits without knowing of it.
+// The receipt of a closing only names the step. Whether the signal is closed follows from the history, so a signal or
+// the end of a wait need not write it.
 
 func (f *openFlow) askForClosing(signal string) {
 	f.askFor(jobstep.FlowClosing, flowstore.ClosingKey(signal))

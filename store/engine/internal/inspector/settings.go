@@ -27,12 +27,12 @@ func (in *inspector) ReadSettings(ctx context.Context, scopes []countersign.Scop
 			return nil, err
 		}
 		for row := range read.Each {
-			settings := inspect.TriggerSettings{Scope: in.scopes[row.Queue], Trigger: row.Trigger, Stored: row.OwnSettings()}
+			settings := inspect.TriggerSettings{Scope: in.scopes[row.Queue], Trigger: row.Trigger, Stored: row.Settings}
 			settings.IsRateLimitRemoved = row.ProgramDefined() == jobqueue.RateLimitRemoved
 			overrides := row.Overrides()
 			settings.IsConcurrencyOverridden = overrides.LiveLeases
 			settings.IsRateLimitOverridden = overrides.RateLimit
-			settings.Program = row.WithoutOverrides().OwnSettings()
+			settings.Program = row.WithoutOverrides().Settings
 			if jobqueue.IsTenant(settings.Scope) {
 				own := jobqueue.TenantSettingsOf(row.WithoutOverrides())
 				settings.IsTenantsConcurrency = own.LiveLeases != 0 && own.LiveLeases == settings.Program.LiveLeases

@@ -151,7 +151,7 @@ func (in *inspector) ListUnpaused(ctx context.Context, scope countersign.Scope) 
 		return nil, err
 	}
 	for row := range read.Each {
-		if row.OwnSettings().Paused.Operator == "" || jobqueue.HasInheritedPause(row) { // any resume would end that
+		if row.Paused.Operator == "" || jobqueue.HasInheritedPause(row) { // any resume would end that
 			triggers = append(triggers, row.Trigger)
 		}
 	}

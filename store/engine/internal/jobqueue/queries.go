@@ -38,9 +38,9 @@ var (
 	MoveEntry       = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key event_store wake_at")
 )
 
-// StoppingOfTrigger finds the jobs of a trigger that were cancelled while they ran. Such a job holds its order key and its place
-// among the leases. Until its worker gives them back, its column at is the end of the lease, and so later than ended_at.
-// The due index finds such rows without reading other cancelled ones, and older releases see an ordinary cancelled job.
+// StoppingOfTrigger finds the jobs of a trigger that were cancelled while they ran. Such a job holds its order key and
+// its place among the leases. Until its worker gives them back, its column at is the end of the lease, and so later
+// than ended_at. The due index finds such rows without reading other cancelled ones.
 var StoppingOfTrigger = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at", table.Show("queue_key number trigger_id phase at order_key worker ended_at acts"))
 
 // A JobKey is the primary key of an occurrence.

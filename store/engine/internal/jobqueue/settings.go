@@ -12,8 +12,8 @@ import (
 // since the trigger was configured.
 const CountAgain = math.MaxInt32 / 2
 
-// RateLimitRemoved is in the column defined if ConfigureTrigger has removed the rate limit before the first definition. The
-// other columns can't tell that from a limit which was never set. Older releases read it as the zero definition.
+// RateLimitRemoved is in the column defined if ConfigureTrigger has removed the rate limit before the first definition.
+// The other columns can't tell that from a limit which was never set. It decodes as the zero definition.
 const RateLimitRemoved = `{"NoRateLimit":true}`
 
 // HasDefinition reports whether a definition was ever applied to the row of a trigger.

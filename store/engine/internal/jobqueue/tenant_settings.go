@@ -12,10 +12,11 @@ import (
 // TenantSettings are the values that ConfigureTrigger has set in a tenant's queue. A definition is only the default for all tenants, so
 // they hold until they are reset. A field is zero if its value follows the code.
 //
-// The values in effect are in the usual columns, where claims and older releases obey them. The column configured says which are the
-// tenant's, because one can equal the code's. It also has the values, and the definition beside which they were written.
+// The values in effect are in the usual columns, where claims obey them. The column configured says which are the
+// tenant's, because one can equal the code's. It also has the values, and the definition beside which they were
+// written.
 //
-// Older releases leave that column as it is, so it can be out of date:
+// In a row that an older release has written last, that column can be out of date:
 //
 //   - A value that differs from the stored definition is the tenant's, whatever the column says. Only ConfigureTrigger can have set it.
 //   - If the value has become that of the definition, and the definition has changed too, an older worker has replaced it. The next

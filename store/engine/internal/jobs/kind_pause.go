@@ -80,7 +80,7 @@ func (k KindPauses) BeginKindPause(ctx context.Context, p inspect.KindPause) err
 		isAudited := slices.ContainsFunc(rows, func(r schema.QueueTriggerRow) bool {
 			return r.Paused.Operator == p.Operator && r.Paused.Reason == p.Reason
 		})
-		isActive := func(r schema.QueueTriggerRow) bool { return r.OwnSettings().Paused.At.IsZero() }
+		isActive := func(r schema.QueueTriggerRow) bool { return r.Paused.At.IsZero() }
 		return isNew && !isAudited, setPauses(ctx, tx, rows, isActive, jobqueue.InheritedFrom(stored))
 	})
 }

@@ -19,9 +19,10 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// Whoever answers a message knows nothing of its failed attempts, so that a success costs nothing, also in an older release. Instead, a
-// count is obsolete if its message has an answer, or if that answer can have been pruned. Reads leave those out, and sweeps delete them.
-// The count of a message with a spared provisional letter stays at any age, because it is that letter's alarm.
+// Whoever answers a message knows nothing of its failed attempts, so that a success costs nothing. Instead, a count is
+// obsolete if its message has an answer, or if that answer can have been pruned. Reads leave those out, and sweeps
+// delete them. The count of a message with a spared provisional letter stays at any age, because it is that letter's
+// alarm.
 
 var (
 	lockFailure       = table.NewQuery(schema.FailureTable, "handler message_id", "", table.Locked)

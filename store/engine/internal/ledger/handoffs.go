@@ -15,8 +15,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// EachAwaiting calls f for every record that waits for the receipt of its handoff. It reads the whole ledger: processes of older
-// releases would not maintain an index of these records.
+// EachAwaiting calls f for every record that waits for the receipt of its handoff. It reads the whole ledger, because
+// no index has these records.
 func EachAwaiting(ctx context.Context, db driver.Reader, f func(r ack.Record)) error {
 	return table.Each(ctx, db, schema.EvidenceTable, func(row schema.EvidenceRow) {
 		if row.Listed != string(ack.EffectIndeterminate) && !strings.Contains(row.Record, string(ack.PendingEffect)) {

@@ -23,8 +23,8 @@ var (
 type Ledger struct {
 	db         driver.Driver
 	batcher    txn.Executor
-	settlement *countersign.Settlement         // of a transaction, or nil
-	handle     *txn.Handle                     // a pointer keeps the released type comparable
+	settlement *countersign.Settlement // of a transaction, or nil
+	handle     *txn.Handle
 	awaited    atomic.Pointer[AwaitedHandoffs] // what the latest pass of retention has found
 }
 

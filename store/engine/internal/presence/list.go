@@ -45,12 +45,12 @@ func decodeProcess(w schema.Worker, now time.Time) inspect.Process {
 // decodeRemote returns a process for each origin of the open streams, or of all streams if the worker is silent. Processes that share
 // a worker's name can have different versions.
 func decodeRemote(w schema.Worker, now time.Time) []inspect.Process {
-	streams := slices.DeleteFunc(w.OpenStreams(), func(s schema.WorkerStream) bool {
+	streams := slices.DeleteFunc(slices.Clone(w.Streams), func(s schema.WorkerStream) bool {
 		return s.HasLeft || now.Sub(s.SeenAt).Abs() > streamReportLife
 	})
 	isSilent := len(streams) == 0
 	if isSilent {
-		streams = w.OpenStreams()
+		streams = w.Streams
 	}
 	var processes []inspect.Process
 	indexOf := map[schema.Origin]int{}

@@ -9,6 +9,6 @@
 //     foreign keys SQLite would keep a journal for each statement.
 //   - A commit dirties a page in each of history, inbox, outbox and the index of pending effects. Owners share none of these
 //     pages, which bounds what group commit can gain on SQLite.
-//   - Erasure and cancellation use columns that older releases can read. An erased answer is empty, an erased job has a payload_sum
+//   - Erasure and cancellation have no columns of their own. An erased answer is empty, an erased job has a payload_sum
 //     of zeros, and a cancelled job that still runs has the end of its lease in the column at.
 package schema

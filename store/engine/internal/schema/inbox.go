@@ -10,8 +10,8 @@ import (
 
 // An InboxRow is a message that an owner has handled. [NewInboxRow] and [InboxRow.Record] convert between the row and the whole record.
 //
-// The versions that a fingerprint binds have columns of their own. Processes of 1d212f7b compare the column of the fingerprint with the
-// hash of the body, and would reject a redelivery if it had more.
+// The versions that a fingerprint binds have columns of their own. The column of the fingerprint has only the hash of
+// the body, as in the rows that have no versions.
 type InboxRow struct {
 	Owner int64
 	durable.InboxRecord

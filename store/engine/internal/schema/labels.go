@@ -16,8 +16,8 @@ import (
 
 // A LabelRow says whom a record is about. It is written in the record's transaction, and only if there is something to say.
 //
-// Labels have a table of their own, because release 6918a618 writes the column acts anew, and a new column would make SQLite read its
-// large tables. A label can outlast its record, until retention sweeps it.
+// Labels have a table of their own, because a new column would make SQLite read its large tables. A label can outlast
+// its record, until retention sweeps it.
 type LabelRow struct {
 	inspect.LabelledKey
 	datasubject.Label

@@ -23,7 +23,7 @@ import (
 //
 //   - documents whose format can grow: the entries of checkpoints, the values of properties, the bodies of definitions, evidence, the
 //     histories of flows in the responses of receipts, and the columns acts and defined;
-//   - texts that released versions store at any length: the cause of a job, and the expression, zone and error of a schedule.
+//   - texts that old rows have at any length: the cause of a job, and the expression, zone and error of a schedule.
 //
 // None of them is in a key or an index.
 const (

@@ -13,8 +13,7 @@ import (
 
 // An OccurrenceActs has what operators have done with an occurrence, and other fields that few jobs have at a time. It is stored as JSON.
 //
-// An older release that moves a job writes the column anew, without the fields that it does not know. Unlike columns of their own,
-// they can therefore never be out of date.
+// A new field needs no migration, unlike a column of its own.
 type OccurrenceActs struct {
 	Retried, Cancelled occurrence.Act `json:",omitzero"`
 	KeyErased          bool           `json:",omitzero"` // it was erased while it held an order key

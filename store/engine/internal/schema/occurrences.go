@@ -51,8 +51,8 @@ const (
 
 // KeepsFailures reports whether the jobs of a phase have the errors of their recent attempts.
 //
-// An error can quote a payload, and older releases leave the column acts as it is when they prune or erase a job that is completed or
-// cancelled. So such a job must not have them. Before those releases erase any other job they cancel it, which writes the column anew.
+// An error can quote a payload, and pruning and erasure keep the column acts of a job that is completed or cancelled.
+// So such a job must not have them.
 func (p Phase) KeepsFailures() bool { return p < Completed || p == Quarantined }
 
 // The tables and common queries of jobs. The due index is stored as occurrences_agenda.

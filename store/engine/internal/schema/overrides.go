@@ -12,13 +12,13 @@ import (
 // says in definitions and in ConfigureTrigger. Otherwise a rolling deployment would undo them, because its claims apply the old and
 // the new options by turns.
 //
-// The operator's values are in the usual columns, so claims and older releases obey them without knowing of overrides.
+// The operator's values are in the usual columns, so claims obey them without knowing of overrides.
 type Overrides struct{ LiveLeases, RateLimit bool }
 
 // hiddenLimits are the program's values of the overridden limits. A field is nil if its limit is not overridden.
 //
-// They are the last member of the JSON in the column defined. An older release ignores that member, and drops it when it claims with
-// a definition. The operator's values then stay until the program changes them.
+// They are the last member of the JSON in the column defined. In a stored row without that member, the operator's
+// values stay until the program changes them.
 type hiddenLimits struct {
 	LiveLeases *int                  `json:",omitzero"`
 	RateLimit  *occurrence.RateLimit `json:",omitzero"`

@@ -7,8 +7,8 @@ import (
 	"github.com/countersign/countersign/internal/port"
 )
 
-// A Process is what the row of a process with runners says about it. That row is a [Worker] with the zero scope, which no remote
-// worker has, and with a random name. So release 1d212f7b finds it sound, and deletes it when it is abandoned.
+// A Process is what the row of a process with runners says about it. That row is a [Worker] with the zero scope, which
+// no remote worker has, and with a random name. So it is deleted like any other when it is abandoned.
 type Process struct {
 	Instance string `json:"instance"` // random; the same in the rows of all stores that the process has opened
 	Name     string `json:"name"`

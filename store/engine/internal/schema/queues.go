@@ -20,7 +20,7 @@ type (
 		countersign.Scope
 	}
 
-	// A QueueTriggerRow has the settings of a trigger in a queue. Claims lock it. For its pause, ask [QueueTriggerRow.OwnSettings].
+	// A QueueTriggerRow has the settings of a trigger in a queue. Claims lock it.
 	QueueTriggerRow struct {
 		Queue   int64
 		Trigger string
@@ -30,8 +30,8 @@ type (
 		RateAt  time.Time // see [queuerules.Bucket]
 		Defined string    // the [occurrence.Definition] that a claim has applied last, in JSON; see also [Overrides]
 
-		// Turn says when a claim has last served the queue through this trigger while others waited, like the number of a job.
-		// It is only a hint: older releases leave it as it is.
+		// Turn says when a claim has last served the queue through this trigger while others waited, like the number of
+		// a job. It is only a hint.
 		Turn uint64
 		// KeyTurns has the [KeyTurns], which are only a hint too.
 		KeyTurns []byte
@@ -102,8 +102,8 @@ func (r QueueTriggerRow) StoppingAt(now time.Time) OccurrenceRow {
 	return row
 }
 
-// IsUnlimited reports whether claims need not count the trigger's leases. They store [occurrence.Unlimited] as its Leases instead, so that
-// every release counts them as soon as it has a limit again.
+// IsUnlimited reports whether claims need not count the trigger's leases. They store [occurrence.Unlimited] as its
+// Leases instead, so that claims count them as soon as it has a limit again.
 func (r QueueTriggerRow) IsUnlimited() bool { return r.LiveLeases == occurrence.Unlimited }
 
 // Bucket returns the state of the trigger's rate limit.

@@ -7,8 +7,7 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
-// LatestRefusalsPrefix begins the names of the properties that have the consumers' latest refusals. Release 0.7 copies
-// these properties, and otherwise ignores them.
+// LatestRefusalsPrefix begins the names of the properties that have the consumers' latest refusals.
 const LatestRefusalsPrefix = "latest_refusals/"
 
 // LatestRefusalRow returns the property of a refusal. A consumer has one property for each reason.

@@ -7,8 +7,8 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
-// ReplaysPrefix begins the names of the properties that mark dead letters for replay. Older releases copy them, and otherwise ignore
-// them. As properties they need no migration, and a consumer finds its own with one look at the primary key.
+// ReplaysPrefix begins the names of the properties that mark dead letters for replay. As properties they need no
+// migration, and a consumer finds its own with one look at the primary key.
 const ReplaysPrefix = "replays/"
 
 // ReplaysPrefixOf begins the names of the marks of a handler.

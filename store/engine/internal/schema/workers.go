@@ -35,7 +35,7 @@ type Worker struct {
 	SentAt time.Time `json:"sent_at,omitzero"` // by the worker's clock
 	Since  time.Time `json:"since,omitzero"`   // by the store's clock
 
-	// Streams has the streams that may be open, from the oldest to the newest. Older releases drop it: see [Worker.OpenStreams].
+	// Streams has the streams that may be open, from the oldest to the newest.
 	Streams []WorkerStream `json:"streams,omitzero"`
 
 	Isolation Isolation `json:"isolation,omitzero"` // only claims change it
@@ -49,8 +49,8 @@ type WorkerStream struct {
 	Process    string    `json:"process,omitzero"` // as the worker has sent it
 	SeenAt     time.Time `json:"seen_at"`          // when its server has stored or confirmed it last
 	HasLeft    bool      `json:"left,omitzero"`    // its server has stopped
-	HasStopped bool      `json:"stopped,omitzero"` // its process claims no more; a write of release 0.9 drops it
-	Duty       *Duty     `json:"duty,omitzero"`    // what its worker claims; nil if that is unknown, also after 1d212f7b has written the row
+	HasStopped bool      `json:"stopped,omitzero"` // its process claims no more
+	Duty       *Duty     `json:"duty,omitzero"`    // what its worker claims; nil if that is unknown
 	Origin     Origin    `json:"origin,omitzero"`  // zero in the same case, and if the worker has sent none
 }
 
@@ -61,14 +61,6 @@ type Origin struct {
 	PID     int    `json:"pid,omitzero"`
 	Version string `json:"version,omitzero"`
 	Library string `json:"library,omitzero"`
-}
-
-// OpenStreams returns a copy of Streams, also for a row that an older release has written.
-func (w Worker) OpenStreams() []WorkerStream {
-	if len(w.Streams) == 0 && w.Stream != "" {
-		return []WorkerStream{{ID: w.Stream, SeenAt: w.SeenAt}}
-	}
-	return slices.Clone(w.Streams)
 }
 
 // IsClaiming reports whether a process of the worker can still be waiting for the reply to a claim. A stream whose

@@ -50,7 +50,7 @@ func findEvidence(ctx context.Context, db driver.Reader) (evidence, error) {
 		isLeased = isLeased || r.Leases > 0 && r.Leases != jobqueue.CountAgain
 		if jobqueue.HasDefinition(r) { // a claim stores it when a job is due, also if the kind is paused
 			isDefined = true
-			isKeyed = isKeyed || r.OwnSettings().Paused.At.IsZero()
+			isKeyed = isKeyed || r.Paused.At.IsZero()
 		}
 	})
 	if err == nil && !isKeyed {

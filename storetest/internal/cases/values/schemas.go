@@ -11,8 +11,7 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
-// SchemaCases register schemas of 2020-12. A store may keep one in another form, so that older releases can read it. Its users
-// must not notice that.
+// SchemaCases register schemas of 2020-12. A store may keep one in another form. Its users must not notice that.
 var SchemaCases = []suite.Case{
 	{Group: "values", Name: "event_types_keep_schemas_of_later_drafts", Needs: []suite.Need{suite.NeedEvents}, Run: registerLaterEventType},
 	{Group: "values", Name: "triggers_keep_schemas_of_later_drafts", Needs: []suite.Need{suite.NeedTriggers}, Run: registerLaterTrigger},

@@ -35,8 +35,8 @@ import (
 //
 // # Invariants
 //
-//   - Whether a job runs is decided by its own row. So settlements, expiries and older releases need not know about isolation, and
-//     an outdated row holds nobody up.
+//   - Whether a job runs is decided by its own row. So settlements and expiries need not know about isolation, and an
+//     outdated row holds nobody up.
 //   - Step 5 keeps two risky jobs from going to one worker. Step 1 follows the locks of the triggers, so a claim also sees every
 //     earlier claim from these. Only an ordinary job of another trigger, which the same worker claims at the same moment, can still
 //     join a last chance. To prevent that, every claim would have to lock a row.

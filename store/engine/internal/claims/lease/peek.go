@@ -58,7 +58,7 @@ func Peek(ctx context.Context, db driver.Reader, scope countersign.Scope, now ti
 		p.rows[row.Key()] = row
 		p.request.Definitions[row.Trigger] = row.Definition()
 	}
-	view.Triggers = slices.DeleteFunc(view.Triggers, func(t schema.QueueTriggerRow) bool { return !t.OwnSettings().Paused.At.IsZero() })
+	view.Triggers = slices.DeleteFunc(view.Triggers, func(t schema.QueueTriggerRow) bool { return !t.Paused.At.IsZero() })
 	due, err := search.FindDue(ctx, db, view, now)
 	for window := firstPeek; err == nil && len(due) > 0; window *= windowGrowth {
 		due, err = p.round(ctx, db, due, window)

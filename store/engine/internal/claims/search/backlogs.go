@@ -72,7 +72,7 @@ func (b Backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 		}
 		backlog.Gaps = withRate(gaps[t.Key()], limiting.RateLimit, "")
 		namedWait, hasNamedTime := named[t.Key()]
-		if (limiting.RateLimit.Count > 0 || hasNamedTime) && limiting.OwnSettings().Paused.At.IsZero() && t.OwnSettings().Paused.At.IsZero() {
+		if (limiting.RateLimit.Count > 0 || hasNamedTime) && limiting.Paused.At.IsZero() && t.Paused.At.IsZero() {
 			_, backlog.Wait = limiting.Bucket().Tokens(now)
 			backlog.Wait = max(backlog.Wait, namedWait)
 			backlog.NextAt = now.Add(backlog.Wait).UTC()

@@ -84,7 +84,7 @@ func WantsTrigger(req occurrence.ClaimOccurrences, trigger string) bool {
 
 // SettingsOf returns the limits of a trigger for claims. A flow is never quarantined: its worker holds one that keeps crashing.
 func SettingsOf(t schema.QueueTriggerRow) occurrence.Settings {
-	settings := queuerules.WithDefaults(t.OwnSettings())
+	settings := queuerules.WithDefaults(t.Settings)
 	if jobstep.IsFlow(t.Trigger) {
 		settings.AttemptLimit = math.MaxInt
 	}

@@ -206,13 +206,13 @@ func (t *tally) detail(scope countersign.Scope) inspect.TriggerDetail {
 }
 
 func (t *tally) hasSettings() bool {
-	return queuerules.WithDefaults(t.OwnSettings()) != defaultSettings
+	return queuerules.WithDefaults(t.Settings) != defaultSettings
 }
 
 func (t *tally) status(states []occurrence.State) occurrence.TriggerStatus {
 	status := occurrence.TriggerStatus{
 		Trigger:      t.Trigger,
-		Settings:     queuerules.WithDefaults(t.OwnSettings()),
+		Settings:     queuerules.WithDefaults(t.Settings),
 		Counts:       map[occurrence.State]int{},
 		WaitingSince: t.oldest.since,
 		Abandoned:    t.abandoned,

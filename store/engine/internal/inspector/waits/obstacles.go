@@ -103,8 +103,8 @@ func (o *Obstacles) IsBehind(trigger schema.QueueTriggerKey, orderKey string, nu
 }
 
 func (o *Obstacles) isPaused(trigger schema.QueueTriggerKey) bool {
-	own := o.triggers[trigger].OwnSettings()
-	compensated := o.triggers[jobqueue.CompensatedKey(trigger)].OwnSettings()
+	own := o.triggers[trigger].Settings
+	compensated := o.triggers[jobqueue.CompensatedKey(trigger)].Settings
 	return !own.Paused.At.IsZero() || !compensated.Paused.At.IsZero()
 }
 

@@ -85,6 +85,9 @@ func (b *pruneBatch) run(ctx context.Context, rows []schema.OccurrenceRow) error
 	if err != nil {
 		return err
 	}
+	if b.sparesErased {
+		jobs = slices.DeleteFunc(jobs, (*endedJob).isErased)
+	}
 	for jobs = b.leaveSurplus(jobs); len(jobs) > 0; {
 		if err := b.pruneJobs(ctx, jobs); err != nil {
 			return err

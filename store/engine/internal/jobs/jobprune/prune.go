@@ -80,6 +80,8 @@ type pruner struct {
 	expiresIDs bool  // the ids of old jobs have expired
 	freesTicks bool  // see [Prune]
 
+	sparesErased bool // the rows of erased jobs stay as they are
+
 	// What has committed.
 	isDone  map[uint64]bool // the numbers of the jobs that are pruned or deleted
 	deleted int

@@ -32,27 +32,25 @@ type SweepPosition struct {
 
 // A SweepStep is what one step of a sweep has done.
 type SweepStep struct {
-	Seen, Deleted int
-	Next          SweepPosition
-	End           bool
+	Deleted int
+	Next    SweepPosition
+	End     bool
 }
 
 // DeleteIDs looks at the next pruned jobs that had ended by cut, at most limit, and deletes their rows if it can.
 func DeleteIDs(ctx context.Context, h *txn.Handle, after SweepPosition, cut time.Time, limit int) (SweepStep, error) {
-	s := sweep{handle: h, since: math.MinInt64, cut: cut.UnixMicro(), expiresIDs: true}
+	s := sweep{handle: h, cut: cut.UnixMicro(), expiresIDs: true}
 	return s.step(ctx, after, limit)
 }
 
-// DeleteLeftChildren is like [DeleteIDs] for the children that are left of pruned flows. It looks only at flows that have ended after
-// since, which is in µs.
-func DeleteLeftChildren(ctx context.Context, h *txn.Handle, after SweepPosition, since int64, cut time.Time, limit int) (SweepStep, error) {
-	s := sweep{handle: h, since: since, cut: cut.UnixMicro()}
-	return s.step(ctx, after, limit)
+// DeleteLeftChildren is like [DeleteIDs] for the pruned children of pruned flows, at any age. It is for the backfill.
+func DeleteLeftChildren(ctx context.Context, h *txn.Handle, after SweepPosition, limit int) (SweepStep, error) {
+	return sweep{handle: h, cut: math.MaxInt64}.step(ctx, after, limit)
 }
 
 type sweep struct {
 	handle     *txn.Handle
-	since, cut int64
+	cut        int64
 	expiresIDs bool // else it looks only at children
 }
 
@@ -95,12 +93,12 @@ func (s sweep) rangesAfter(after SweepPosition, following []schema.QueueTriggerR
 		case phase == after.Phase:
 			add(current, phase, after.At, after.Number)
 		case phase > after.Phase && after.Phase != 0:
-			add(current, phase, s.since, math.MaxInt64)
+			add(current, phase, math.MinInt64, math.MaxInt64)
 		}
 	}
 	for _, t := range following {
 		for _, phase := range prunedPhases {
-			add(t, phase, s.since, math.MaxInt64)
+			add(t, phase, math.MinInt64, math.MaxInt64)
 		}
 	}
 	return lookUps
@@ -136,19 +134,14 @@ func (s sweep) read(ctx context.Context, ranges []schema.OccurrenceRow, limit in
 	return slices.DeleteFunc(read.Rows(), func(row schema.OccurrenceRow) bool { return row.At > s.cut }), err
 }
 
-// takes reports whether the sweep may have something to delete for a job. The first sweep for children meets all of them itself. A later
-// one must also search for the children of a flow, because an earlier sweep can have passed them while that flow was unfinished.
-func (s sweep) takes(row schema.OccurrenceRow) bool {
-	_, isChild := parentOf(row)
-	isFirst := s.since == math.MinInt64
-	return s.expiresIDs || isChild || (!isFirst && lacksCount(row))
-}
-
 // delete deletes those jobs of one range that it can.
 func (s sweep) delete(ctx context.Context, rows []schema.OccurrenceRow) (SweepStep, error) {
 	last := rows[len(rows)-1]
-	step := SweepStep{Seen: len(rows), Next: SweepPosition{last.Queue, last.Trigger, last.Phase, last.At, last.Number}}
-	rows = slices.DeleteFunc(rows, func(row schema.OccurrenceRow) bool { return !s.takes(row) })
+	step := SweepStep{Next: SweepPosition{last.Queue, last.Trigger, last.Phase, last.At, last.Number}}
+	rows = slices.DeleteFunc(rows, func(row schema.OccurrenceRow) bool {
+		_, isChild := parentOf(row)
+		return !s.expiresIDs && !isChild
+	})
 	if len(rows) == 0 {
 		return step, nil
 	}
@@ -158,6 +151,10 @@ func (s sweep) delete(ctx context.Context, rows []schema.OccurrenceRow) (SweepSt
 	}
 	p := newPruner(s.handle, queue.Row(0).Scope, s.cut)
 	p.expiresIDs = s.expiresIDs
+	if !s.expiresIDs {
+		p.cut = math.MinInt64 // no policy says that a job is old, so only a pruned parent frees its children
+		p.sparesErased = true
+	}
 	rows, err := p.withoutEffects(ctx, rows)
 	if err != nil {
 		return step, err

@@ -22,7 +22,7 @@ const (
 func withArrival(w schema.Worker, a port.Attendance, now time.Time) schema.Worker {
 	earlier := indexOfProcess(w.Streams, a.Process)
 	hasStopped := earlier >= 0 && w.Streams[earlier].HasStopped // a process attends until its handlers have finished
-	streams := slices.DeleteFunc(w.OpenStreams(), func(s schema.WorkerStream) bool {
+	streams := slices.DeleteFunc(slices.Clone(w.Streams), func(s schema.WorkerStream) bool {
 		isReplaced := s.ID == a.ID || (a.Process != "" && s.Process == a.Process)
 		return isReplaced || s.HasLeft || isDead(s, now)
 	})
@@ -43,11 +43,8 @@ func withArrival(w schema.Worker, a port.Attendance, now time.Time) schema.Worke
 
 // withConfirmation returns the row of a worker whose stream is still open. ok is false if the row does not have that stream.
 func withConfirmation(w schema.Worker, a port.Attendance, now time.Time) (_ schema.Worker, ok bool) {
-	streams := w.OpenStreams()
+	streams := slices.Clone(w.Streams)
 	i := indexOfStream(streams, a.ID)
-	if i >= 0 {
-		streams[i].Origin = schema.Origin(a.Origin) // a server of 1d212f7b may have dropped it
-	}
 	if i >= 0 && a.Duty != nil {
 		streams[i].Duty = &presence.Encode(*a.Duty)[0]
 	}
@@ -77,7 +74,7 @@ func withStop(w schema.Worker, process string) (_ schema.Worker, isChanged bool)
 // withDeparture returns the row of a worker after the end of a stream. If that has no Streams, the worker is absent. isLeaving says
 // that the stream's server stops.
 func withDeparture(w schema.Worker, id string, isLeaving bool, now time.Time) (_ schema.Worker, isFound bool) {
-	streams := w.OpenStreams()
+	streams := slices.Clone(w.Streams)
 	i := indexOfStream(streams, id)
 	switch {
 	case i < 0:
