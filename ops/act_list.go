@@ -59,7 +59,7 @@ type ActPage struct {
 	IsCut bool `json:"cut,omitzero"`
 }
 
-// ListActs returns a page of the acts that a filter chooses, with the titles of [NameActs]. It looks at no more than 10,000 acts of the
+// ListActs returns a page of the acts that a filter chooses, each with its [Act].Title. It looks at no more than 10,000 acts of the
 // filter's period, so a page can be short or empty although more acts fit: see [ActPage].IsCut.
 //
 // A wrong filter gets a [*countersign.MalformedError] or a [*countersign.LimitError].
@@ -80,7 +80,7 @@ func ListActs(ctx context.Context, db store.Backend, f ActFilter) (ActPage, erro
 	if err := s.fillPage(ctx); err != nil {
 		return ActPage{}, err
 	}
-	acts, err := NameActs(ctx, db, s.found)
+	acts, err := nameActs(ctx, db, s.found)
 	if err != nil {
 		return ActPage{}, err
 	}

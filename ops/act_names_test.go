@@ -16,13 +16,14 @@ import (
 // titlesOfActs names each act by itself, as if it were alone on its page.
 func titlesOfActs(t *testing.T, db store.Backend) (all []string) {
 	t.Helper()
-	page, err := db.ListActs(t.Context(), audit.ListActs{})
-	require.NoError(t, err)
-	for _, a := range page.Acts {
-		named, err := ops.NameActs(t.Context(), db, []audit.Act{a})
+	for f := (ops.ActFilter{Limit: 1}); ; {
+		page, err := ops.ListActs(t.Context(), db, f)
 		require.NoError(t, err)
-		if named[0].Title != "" {
-			all = append(all, named[0].Title)
+		if len(page.Acts) > 0 && page.Acts[0].Title != "" {
+			all = append(all, page.Acts[0].Title)
+		}
+		if f.After = page.Next; f.After == "" {
+			break
 		}
 	}
 	return all

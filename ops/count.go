@@ -13,7 +13,7 @@ type StateCount = model.StateCount
 
 // Count returns how many records of a kind are in each state. Of the filter, it uses all but State, Limit, After and Newest.
 //
-// The first count is that of the empty state, which is the only one if the filter has no kind. The others are in the order of [States].
+// The first count is that of the empty state, which is the only one if the filter has no kind.
 // States overlap as their lists do: "waiting" is the sum of "abandoned" and the reasons for which jobs wait.
 // Completed, cancelled and failed jobs are not counted, nor are the states that the store can't tell apart. Large numbers are cut, as in
 // [Status]. With an Error or a time, it looks at about 1,000 records of each state that has any.

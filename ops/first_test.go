@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/rival"
 	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -27,7 +28,7 @@ func annDoes(t *testing.T, db store.Backend, a ops.Action, i ops.Item) ops.Item 
 
 func whoWasFirst(t *testing.T, db store.Backend, a ops.Action, seen ops.Item, after time.Time) (said []string) {
 	t.Helper()
-	acts, err := ops.WhoWasFirst(t.Context(), db, a, []ops.Item{seen}, after)
+	acts, err := rival.WhoWasFirst(t.Context(), db, a, []ops.Item{seen}, after)
 	require.NoError(t, err)
 	for _, act := range acts {
 		said = append(said, act.Operator+" "+act.Action)
@@ -78,7 +79,7 @@ func TestRecordKnowsWhoWasFirstWhenTheLogHasMovedOn(t *testing.T) {
 	for range 1_100 {
 		require.NoError(t, shop.DB.RecordAct(t.Context(), audit.Act{Operator: "bob", Action: "look"}))
 	}
-	acts, err := ops.WhoWasFirst(t.Context(), shop.DB, ops.Retry, []ops.Item{seen}, time.Time{})
+	acts, err := rival.WhoWasFirst(t.Context(), shop.DB, ops.Retry, []ops.Item{seen}, time.Time{})
 	require.NoError(t, err)
 	require.Len(t, acts, 1)
 	assert.Equal(t, "ann cancelled it at "+at+" UTC: repaired", acts[0].String())

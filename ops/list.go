@@ -17,21 +17,6 @@ type Page struct {
 	Next  string // where the next page begins; empty if there is none
 }
 
-// States returns the values of [Filter].State for a kind of subjects, or nil if [List] doesn't have the kind.
-//
-// Most are an [Item].State. Of jobs, "waiting" also has the held ones, and "completed" also has the flows that have "failed".
-// "claimed" is divided into "running", and "abandoned" for the jobs whose lease has ended. Those are also "waiting".
-// Each [Item].Wait is a state too, which has the waiting jobs with that reason.
-// "deadlocked" is the flows with [Item].IsDeadlocked, "unread" is those with [Item].Unread, and "warned" is those with an
-// [Item].Warning.
-// Of effects, "pending" is all that a relay has yet to publish, and "retrying" is those of them whose last
-// attempt has failed. Of deliveries, "running" is those that a worker handles, and "waiting" is the other unfinished ones that are not stuck.
-// "effect_indeterminate" also has the calls whose worker has died. "failing" is the messages of ack.Once whose handler has failed, and
-// that have no answer; their subjects are of the kind message.
-// "dead_letter" is the deliveries that [ReadDeadLetters] has something for, and "replaying" is those of them that are marked for [Replay].
-// No list has a refused delivery or a dead letter whose message was handled later. A search finds it in the state "handled".
-func States(kind string) []string { return list.States(kind) }
-
 // List returns a page of what a filter finds. By default that is what needs somebody:
 //
 //   - quarantined and held jobs, parked effects, and partitions whose events fail;

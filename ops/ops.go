@@ -6,7 +6,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops/internal/record"
-	"github.com/countersign/countersign/ops/internal/viewer"
 	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
@@ -74,15 +73,9 @@ func check(ctx context.Context, db store.Backend) error {
 
 // storeOf lets the private packages return the public errors, which a wrapper of db can then wrap as it likes.
 func storeOf(db store.Backend) record.Store {
-	console, isOfConsole := db.(*viewer.Console)
-	if isOfConsole {
-		db = console.Backend
-	}
-	return record.Store{
-		DB:           db,
-		Console:      console,
-		UnknownError: func(s countersign.Subject) error { return &UnknownSubjectError{Subject: s} },
-		ChangedError: func(s countersign.Subject) error { return &ChangedError{Subject: s} },
-		ReplayError:  func(s countersign.Subject, why string) error { return &ReplayError{Subject: s, Why: why} },
-	}
+	s := record.StoreOf(db)
+	s.UnknownError = func(s countersign.Subject) error { return &UnknownSubjectError{Subject: s} }
+	s.ChangedError = func(s countersign.Subject) error { return &ChangedError{Subject: s} }
+	s.ReplayError = func(s countersign.Subject, why string) error { return &ReplayError{Subject: s, Why: why} }
+	return s
 }

@@ -74,24 +74,17 @@ type Backlog struct {
 // [github.com/countersign/countersign/occurrence.MaxCount], [github.com/countersign/countersign/ack.MaxCount] and
 // [github.com/countersign/countersign/relay.MaxBacklog].
 func Status(ctx context.Context, db store.Backend) ([]Backlog, error) {
-	all, _, err := StatusWithReadModels(ctx, db)
-	return all, err
-}
-
-// StatusWithReadModels returns what [Status] does, and from the same read the projections and observers that have
-// caught up.
-func StatusWithReadModels(ctx context.Context, db store.Backend) (all, caughtUp []Backlog, _ error) {
 	if err := check(ctx, db); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	report, err := readReport(ctx, storeOf(db), backlog.Options{Workers: true})
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	places := slices.DeleteFunc(report.Places, func(p backlog.Place) bool { return p.Kind == GatePlace })
 	places = append(places, report.Deliveries)
 	slices.SortStableFunc(places, func(a, b backlog.Place) int { return cmp.Compare(statusOrder[a.Kind], statusOrder[b.Kind]) })
-	all = []Backlog{}
+	all := []Backlog{}
 	for _, p := range places {
 		b := backlogOf(Place(p))
 		if p.Kind == GatePlace {
@@ -99,18 +92,16 @@ func StatusWithReadModels(ctx context.Context, db store.Backend) (all, caughtUp 
 		}
 		if !b.isIdle() {
 			all = append(all, b)
-		} else if p.IsReadModel() {
-			caughtUp = append(caughtUp, b)
 		}
 	}
 	pauses, err := ListKindPauses(ctx, db)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	for _, p := range pauses {
 		all = append(all, backlogOfPause(p))
 	}
-	return all, caughtUp, nil
+	return all, nil
 }
 
 // statusOrder keeps the triggers and schedules of a queue together.
@@ -174,12 +165,11 @@ func backlogOf(p Place) Backlog {
 	case ProjectionPlace, ObserverPlace:
 		if p.Kind == ProjectionPlace {
 			b.Projection = p.Name
-			b.Name = backlog.ProjectionPrefix + p.Name
 		} else {
 			b.Observer = p.Name
 		}
 		b.Kind = countersign.PartitionSubject
-		b.Name = strings.Join([]string{p.Scope.EventStore, p.Scope.Namespace, p.Sequence, b.Name}, "/")
+		b.Name = backlog.Place(p).ReadModelName()
 	case GatePlace:
 		b.Kind = countersign.DeliverySubject
 		b.Name = "deliveries"

@@ -37,6 +37,9 @@ func Admit(known *ack.Record, req ack.AdmitDelivery, now time.Time) (ack.Record,
 // AdmitAfterPruning is like [Admit]. prunedThrough is the latest time that [Prune] has returned for a record in the scope of the
 // key, or zero. A message without a record that was published until then is an [ack.RetentionGap], whatever its terms say.
 func AdmitAfterPruning(known *ack.Record, req ack.AdmitDelivery, prunedThrough, now time.Time) (ack.Record, ack.Refusal, error) {
+	if isCall(req.Key) && req.Job != (ack.JobCall{}) {
+		return admitCall(known, req, now), "", nil
+	}
 	if known == nil && req.Malformed == "" && mayBePruned(req, prunedThrough, now) {
 		return ack.Record{}, ack.RetentionGap, nil
 	}
@@ -52,7 +55,7 @@ func AdmitAfterPruning(known *ack.Record, req ack.AdmitDelivery, prunedThrough, 
 		return r, refused, nil
 	}
 	r.Request = ""
-	r, err := Advance(&r, ack.RecordEvidence{Request: req.Request, Key: req.Key, Owner: req.Owner, FencingVersion: r.FencingVersion, Steps: req.Steps}, now)
+	r, err := advance(&r, ack.RecordEvidence{Request: req.Request, Key: req.Key, Owner: req.Owner, FencingVersion: r.FencingVersion, Steps: req.Steps}, now)
 	return r, "", err
 }
 
@@ -160,6 +163,13 @@ func isHarmless(r *ack.Record) bool {
 
 // Advance returns the record after the steps of a request, or a [*ack.RefusedError] or [*ack.ReservedError].
 func Advance(known *ack.Record, req ack.RecordEvidence, now time.Time) (ack.Record, error) {
+	if isCall(req.Key) {
+		return advanceCall(known, req, now)
+	}
+	return advance(known, req, now)
+}
+
+func advance(known *ack.Record, req ack.RecordEvidence, now time.Time) (ack.Record, error) {
 	if known == nil {
 		return ack.Record{}, &ack.RefusedError{Key: req.Key, Event: req.Steps[0].Event, Reason: ack.NotAllowed}
 	}

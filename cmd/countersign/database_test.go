@@ -69,7 +69,7 @@ func TestArgumentsWinOverTheEnvironment(t *testing.T) {
 	t.Setenv(commonVariable, "sqlite://common.db")
 	_, _, errs := runCommand(t, "", "status")
 	assert.Contains(t, errs, "common.db, which DATABASE_URL names: no such file")
-	for _, args := range [][]string{{"migrate", "first"}, {"import", "second"}, {"list", "first"}, {"find", "second", "1"}} {
+	for _, args := range [][]string{{"migrate", "first"}, {"import", "second", "-"}, {"list", "first"}, {"find", "second", "1"}} {
 		code, _, errs := runCommand(t, `{"records":0}`, args...)
 		assert.Zero(t, code, errs)
 	}

@@ -247,7 +247,7 @@ func TestFilesWithTheNamesOfKindsAndTriggers(t *testing.T) {
 	s := newShell(t, "sqlite")
 	job := s.quarantine(tenant("eu"), "invoice", "1")
 	t.Chdir(t.TempDir())
-	require.NoError(t, errors.Join(os.Mkdir("jobs", 0o700), os.WriteFile("invoice", []byte("a program"), 0o600)))
+	require.NoError(t, errors.Join(os.Mkdir("jobs", 0o700), os.WriteFile("invoice", []byte("a program"), 0o700)))
 	assert.Contains(t, s.run(0, "list jobs"), job)
 	assert.Contains(t, s.run(0, "list invoice"), job)
 }

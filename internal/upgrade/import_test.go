@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release"
@@ -43,7 +44,7 @@ func viewOf(t *testing.T, db store.Backend) operatorView {
 	}
 	view := operatorView{Status: status, Overview: overview, Lists: map[string][]ops.Item{}}
 	for _, kind := range []string{"job", "effect", "partition", "delivery", "schedule", "trigger"} {
-		for _, state := range append(ops.States(kind), "") {
+		for _, state := range incident.States(t, db, kind) {
 			view.Lists[kind+" "+state] = listAll(t, db, ops.Filter{Kind: kind, State: occurrence.State(state)})
 		}
 	}

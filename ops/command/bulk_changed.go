@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/list"
 )
 
 // changedItems returns the items of a preview that a bulk action has left alone.
@@ -37,7 +38,7 @@ func (c *call) noteLatestAct(ctx context.Context, f ops.Filter) {
 
 // isLike reports whether a record has the kind, the name and the tenant of a filter. An act has changed its state and its error.
 func (c *call) isLike(ctx context.Context, f ops.Filter, s countersign.Subject) bool {
-	if ops.States(kindOf(s)) == nil || (f.Kind != "" && f.Kind != kindOf(s)) {
+	if list.States(kindOf(s)) == nil || (f.Kind != "" && f.Kind != kindOf(s)) {
 		return false
 	}
 	if _, names, err := f.Trigger.Parse(); err == nil {

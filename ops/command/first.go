@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/rival"
 )
 
 // tellFirst says who was first after a decision about one record. err is the result of [ops.Do]. A refusal is returned with the act
@@ -43,7 +44,7 @@ func (c *call) noteFirst(ctx context.Context, a ops.Action, items []ops.Item) {
 
 // whoWasFirst returns nothing if the acts can't be read, because the result of the action matters more.
 func (c *call) whoWasFirst(ctx context.Context, a ops.Action, items []ops.Item) []ops.Act {
-	first, _ := ops.WhoWasFirst(ctx, c.db, a, items, time.Time{})
+	first, _ := rival.WhoWasFirst(ctx, c.db, a, items, time.Time{})
 	return first
 }
 

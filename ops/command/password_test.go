@@ -26,7 +26,7 @@ func TestErrorsHaveNoPassword(t *testing.T) {
 		"host=db password=a SECRET dbname=shop":        "SECRET",
 	} {
 		s.failToOpen(fmt.Errorf("can't use %s, or %q: unknown network '%s'", dsn, dsn, quoted))
-		for _, args := range [][]string{{"status", dsn}, {"status", "-json", dsn}, {"migrate", dsn}, {"import", dsn}, {"console", "-operator", "ann", dsn}} {
+		for _, args := range [][]string{{"status", dsn}, {"status", "-json", dsn}, {"migrate", dsn}, {"import", dsn, "-"}, {"console", "-operator", "ann", dsn}} {
 			_, errs := s.runArgs(2, args...)
 			assert.Contains(t, errs, "can't use DATABASE, or DATABASE: unknown network", dsn)
 		}

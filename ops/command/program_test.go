@@ -163,8 +163,8 @@ func TestStoreIsCopied(t *testing.T) {
 	export, _ := s.runArgs(0, "export")
 	require.NoError(t, os.WriteFile("dump", []byte(export), 0o600))
 	for i, c := range []struct{ name, environment, input, line string }{
-		{copyDSN, "", "", "NEW dump"}, {copyDSN, "", "", "dump NEW"}, {copyDSN, "NEW", "", "dump"}, {copyDSN, shopDSN, export, "NEW"},
-		{"file.bolt", shopDSN, export, "NEW"}, {"file.bolt", "", "", "dump NEW"},
+		{copyDSN, "", "", "NEW dump"}, {copyDSN, "NEW", "", "dump"}, {copyDSN, shopDSN, export, "NEW"},
+		{"file.bolt", shopDSN, export, "NEW -"}, {"file.bolt", "", "", "NEW dump"},
 	} {
 		name := fmt.Sprint(c.name, i)
 		if c.name != copyDSN {

@@ -33,7 +33,7 @@ func printWork(ctx context.Context, c *call) (found bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	all, caughtUp, err := ops.StatusWithReadModels(ctx, c.db)
+	all, err := ops.Status(ctx, c.db)
 	if err != nil {
 		return false, err
 	}
@@ -58,6 +58,10 @@ func printWork(ctx context.Context, c *call) (found bool, err error) {
 			}
 		}
 		return found, c.printProcessesJSON(processes)
+	}
+	caughtUp, err := c.readCaughtUp(ctx, all)
+	if err != nil {
+		return false, err
 	}
 	if err := c.printBacklogs(all, caughtUp, now); err != nil {
 		return false, err

@@ -1,7 +1,9 @@
 package command
 
 import (
+	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -62,4 +64,23 @@ func (c *call) printReadModels(models []ops.Backlog, now time.Time) error {
 func progressBar(percent int) string {
 	filled := percent * progressBarWidth / 100
 	return "[" + strings.Repeat("#", filled) + strings.Repeat("-", progressBarWidth-filled) + "]"
+}
+
+// readCaughtUp returns the read models that the status leaves out, because nothing waits for them.
+func (c *call) readCaughtUp(ctx context.Context, status []ops.Backlog) (caughtUp []ops.Backlog, _ error) {
+	report, err := backlog.Read(ctx, c.db, backlog.Options{IsRough: true})
+	if err != nil {
+		return nil, err
+	}
+	for _, p := range report.Places {
+		b := ops.Backlog{Observer: p.Name, Name: p.ReadModelName()}
+		if p.Kind == backlog.Projection {
+			b.Projection, b.Observer = p.Name, ""
+		}
+		isListed := slices.ContainsFunc(status, func(listed ops.Backlog) bool { return listed.Name == b.Name })
+		if p.HasCaughtUp() && !isListed {
+			caughtUp = append(caughtUp, b)
+		}
+	}
+	return caughtUp, nil
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/list"
 	"github.com/countersign/countersign/ops/internal/shell"
 )
 
@@ -90,7 +91,7 @@ func (c *call) suggestOtherStates(ctx context.Context, f ops.Filter) {
 	f.Newest = false
 	f.Payloads = false
 	suggested := 0
-	for _, state := range ops.States(f.Kind) {
+	for _, state := range list.States(f.Kind) {
 		other := f
 		other.State = occurrence.State(state)
 		if other.State != f.State && suggested < mostSuggestions && c.hasMatch(ctx, other, func(ops.Item) bool { return true }) {

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/internal/filterfield"
+	"github.com/countersign/countersign/ops/internal/list"
 )
 
 // tabs are the links above a list.
@@ -109,7 +110,7 @@ var rareStates = []string{stateDeadlocked, stateUnread, stateWarned, stateReplay
 // tabNames returns the states of a kind in the order of their tabs. "running" follows "waiting", and stands for "claimed".
 func tabNames(kind string) []string {
 	var names []string
-	for _, name := range ops.States(kind) {
+	for _, name := range list.States(kind) {
 		switch name {
 		case string(occurrence.Waiting):
 			names = append(names, name, stateRunning)

@@ -55,6 +55,15 @@ func observerPlace(o eventlog.ObserverStatus, detail inspect.ObserverDetail) Pla
 // IsReadModel reports whether the place is a projection or an observer.
 func (p Place) IsReadModel() bool { return p.Kind == Projection || p.Kind == Observer }
 
+// ReadModelName returns the name of a read model's observer, which is unique together with its sequence.
+func (p Place) ReadModelName() string {
+	name := p.Name
+	if p.Kind == Projection {
+		name = ProjectionPrefix + name
+	}
+	return strings.Join([]string{p.Scope.EventStore, p.Scope.Namespace, p.Sequence, name}, "/")
+}
+
 // HasCaughtUp reports whether the place is a read model for which nothing waits, not even a single partition.
 func (p Place) HasCaughtUp() bool {
 	return p.IsReadModel() && p.Waiting+p.Stuck+p.Failing == 0 && p.Since.IsZero()

@@ -108,8 +108,10 @@ func TestEachKeyThatAnotherSystemKnowsFindsItsRecord(t *testing.T) {
 		assert.Equal(t, "pay doubtful", search(t, s, "ch_9")[0].Title)
 
 		message := search(t, s, "message-1")[0].Subject
-		named, err := ops.NameActs(ctx, s, []audit.Act{{Subject: call.Subject}, {Subject: message}})
+		require.NoError(t, s.RecordAct(ctx, audit.Act{Operator: "ann", Action: "note", Reason: "r", Subject: message}))
+		page, err := ops.ListActs(ctx, s, ops.ActFilter{})
 		require.NoError(t, err)
+		named := page.Acts[len(page.Acts)-2:]
 		assert.Equal(t, []string{"call charge of pay doubtful", "outbox message paid of a"}, []string{named[0].Title, named[1].Title})
 	})
 }
@@ -154,15 +156,15 @@ func TestActsAreNamedWithAFixedNumberOfStatements(t *testing.T) {
 	s := db.newProcess()
 	registerTriggers(t, s, "due")
 	require.NoError(t, record(t.Context(), s, shop.Scope(), jobsOf("due", 0, 100)...))
-	var acts []audit.Act
 	for _, job := range jobsOf("due", 0, 100) {
-		acts = append(acts, audit.Act{Subject: countersign.NewSubject(countersign.JobSubject, occurrence.ID(shop.Scope(), "due", job.IdempotencyID))})
+		subject := countersign.NewSubject(countersign.JobSubject, occurrence.ID(shop.Scope(), "due", job.IdempotencyID))
+		require.NoError(t, s.RecordAct(t.Context(), audit.Act{Operator: "ann", Action: "note", Reason: "r", Subject: subject}))
 	}
 	statementsFor := func(n int) int64 {
 		return db.costOf(func() {
-			named, err := ops.NameActs(t.Context(), db.newProcess(), acts[:n])
+			page, err := ops.ListActs(t.Context(), db.newProcess(), ops.ActFilter{Limit: n})
 			require.NoError(t, err)
-			assert.Equal(t, "due 0", named[0].Title)
+			assert.Equal(t, "due 0", page.Acts[0].Title)
 		}).statements
 	}
 	assert.Equal(t, statementsFor(1), statementsFor(100))

@@ -58,7 +58,7 @@ var functions = []any{
 	receipt.Append, receipt.Record, receipt.Get, receipt.List, receipt.GetOrPropose, receipt.RefusesDelivery,
 	once.Do[int, *memory.Tx], once.AckSafe, once.IsDeadLetter, once.Refuse,
 	idempotency.Tx[*memory.Tx], idempotency.Rollback, idempotency.KeepRows, idempotency.OneCaller,
-	ops.Status, ops.List, ops.Show, ops.Do, ops.DoAll, ops.Find, ops.Search, ops.States,
+	ops.Status, ops.List, ops.Show, ops.Do, ops.DoAll, ops.Find, ops.Search,
 	store.Any[*memory.Tx], store.Atomically, store.CapabilitiesOf, store.CheckContext, store.CheckHandle,
 	memory.Open, memory.OpenWith, sqlite.Open, sqlite.OpenReadOnly, sqlite.New, sqlite.Migrate, sqlite.Classify,
 	sqlitedb.Open, sqlitedb.OpenReadOnly, sqlitedb.New, sqlitedb.Migrate, sqlitedb.Classify,

@@ -10,13 +10,23 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/internal/tenant"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/viewer"
 	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store"
 )
 
 // One rule holds in the console of a tenant: a record is shown, counted and changed only if it has that tenant, or if
 // ShowsOwner names its owner. [View.Shows] is that rule. [View.Scopes], [View.FindJob] and [View.Read] apply it by
 // themselves. Whatever reads records in another way must ask it.
+
+// StoreOf returns the store behind a console's view of it, or db itself. Its errors are not set yet.
+func StoreOf(db store.Backend) Store {
+	if console, ok := db.(*viewer.Console); ok {
+		return Store{DB: console.Backend, Console: console}
+	}
+	return Store{DB: db}
+}
 
 // HasTenant reports whether the caller is the console of one tenant.
 func (s Store) HasTenant() bool { return s.Console != nil && s.Console.Tenant != "" }

@@ -157,7 +157,7 @@ func TestBaggageOfAUniqueJobIsErasedOnlyWithItsOwnDataSubject(t *testing.T) {
 		ctx := countersign.WithDataSubject(withRequestID(t.Context(), t, id), customer)
 		_, err := acceptOrder.Record(ctx, db, "", &occurrence.RecordOptions{UniqueKey: "key", DataSubject: dataSubject})
 		require.NoError(t, err)
-		jobs, err := ops.List(t.Context(), db, ops.Filter{Kind: "job", State: occurrence.State(ops.States("job")[0])})
+		jobs, err := ops.List(t.Context(), db, ops.Filter{Kind: "job", State: occurrence.Waiting})
 		require.NoError(t, err)
 		require.Len(t, jobs.Items, 1)
 		isShown := func() bool {

@@ -187,7 +187,7 @@ func compareBooksWithLists(t *testing.T, db store.Backend, books incident.Books)
 	get := pagesOf(t, db)
 	lists, tabs := map[string]int{}, map[string]int{}
 	for _, kind := range []string{"job", "effect", "delivery", "partition", "schedule"} {
-		for _, state := range append(ops.States(kind), "") {
+		for _, state := range incident.States(t, db, kind) {
 			page, err := ops.List(t.Context(), db, ops.Filter{Kind: kind, State: occurrence.State(state), Limit: 1000})
 			require.NoError(t, err)
 			lists[kind+"/"+state] = len(page.Items)

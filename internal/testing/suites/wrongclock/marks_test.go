@@ -7,7 +7,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
@@ -74,10 +73,9 @@ func TestMarksInTheFutureAreLowered(t *testing.T) {
 		w.Advance(time.Second)
 		assert.Zero(w, w.gaps("new", w.Now()))
 		assert.Empty(w, w.verify())
-		page, err := w.db.ListActs(w.Context(), audit.ListActs{})
+		page, err := ops.ListActs(w.Context(), w.db, ops.ActFilter{})
 		require.NoError(w, err)
-		acts, err := ops.NameActs(w.Context(), w.db, page.Acts)
-		require.NoError(w, err)
+		acts := page.Acts
 		require.Len(w, acts, 1)
 		assert.Contains(w, acts[0].String(), "ann lowered the watermarks")
 	})

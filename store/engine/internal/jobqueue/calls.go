@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	ackrules "github.com/countersign/countersign/ack/rules"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/transitions"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -35,7 +35,7 @@ func DeleteCalls(ctx context.Context, tx driver.Tx, receipts []receipt.Receipt) 
 		if err != nil {
 			continue // Verify reports it
 		}
-		if !ackrules.IsInDoubt(record) {
+		if !transitions.IsInDoubt(record) {
 			gone.Add(row)
 			continue
 		}

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
-	ackrules "github.com/countersign/countersign/ack/rules"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/transitions"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -54,7 +54,7 @@ func findOrphans(ctx context.Context, db driver.Reader, rows []schema.EvidenceRo
 	rows = slices.DeleteFunc(slices.Clone(rows), func(row schema.EvidenceRow) bool {
 		_, _, isCall := jobstep.ParseCallKey(row.Key)
 		record, err := row.Decode(time.Time{})
-		return !isCall || err != nil || ackrules.IsInDoubt(record)
+		return !isCall || err != nil || transitions.IsInDoubt(record)
 	})
 	if len(rows) == 0 {
 		return nil, nil

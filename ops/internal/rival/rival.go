@@ -1,4 +1,5 @@
-package ops
+// Package rival finds the operator who has acted on a record before another one could.
+package rival
 
 import (
 	"context"
@@ -12,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
 
@@ -33,17 +35,19 @@ const (
 // it, or if it has decided the same question in the last 15 minutes.
 //
 // It looks at the first 20 items, in the newest 1,050 acts of the audit log and in the records themselves.
-func WhoWasFirst(ctx context.Context, db store.Backend, action Action, items []Item, after time.Time) ([]Act, error) {
-	if err := check(ctx, db); err != nil || len(items) == 0 {
-		return nil, err
+func WhoWasFirst(ctx context.Context, db store.Backend, action model.Action, items []model.Item, after time.Time) ([]model.Act, error) {
+	if len(items) == 0 {
+		return nil, nil
 	}
-	v, err := record.NewView(ctx, storeOf(db))
+	s := record.StoreOf(db)
+	s.UnknownError = func(countersign.Subject) error { return record.ErrUnknown }
+	v, err := record.NewView(ctx, s)
 	if err != nil {
 		return nil, err
 	}
 	explained := record.Distinct(items)
 	explained = explained[:min(len(explained), mostExplained)]
-	explained, err = record.KeepShown(ctx, v, explained, func(i Item) countersign.Subject { return i.Subject })
+	explained, err = record.KeepShown(ctx, v, explained, func(i model.Item) countersign.Subject { return i.Subject })
 	if err != nil {
 		return nil, err
 	}
@@ -51,7 +55,7 @@ func WhoWasFirst(ctx context.Context, db store.Backend, action Action, items []I
 	if err != nil {
 		return nil, err
 	}
-	var first []Act
+	var first []model.Act
 	for _, seen := range explained {
 		c := change{action: action, seen: seen.Seen, after: after, now: v.Now, act: logged[seen.Subject]}
 		if err := readChange(ctx, v, seen.Subject, &c); err != nil && !record.IsGone(err) {
@@ -65,7 +69,7 @@ func WhoWasFirst(ctx context.Context, db store.Backend, action Action, items []I
 }
 
 // readLatestActs returns the latest act on each item, as far as the end of the audit log has one. The log has no index of subjects.
-func readLatestActs(ctx context.Context, v *record.View, items []Item) (map[countersign.Subject]audit.Act, error) {
+func readLatestActs(ctx context.Context, v *record.View, items []model.Item) (map[countersign.Subject]audit.Act, error) {
 	latest := map[countersign.Subject]audit.Act{}
 	req := audit.ListActs{Newest: true}
 	for _, req.Limit = range []int{newestActs, olderActs} {
@@ -75,7 +79,7 @@ func readLatestActs(ctx context.Context, v *record.View, items []Item) (map[coun
 		}
 		for _, a := range page.Acts {
 			_, hasLater := latest[a.Subject]
-			if !hasLater && slices.ContainsFunc(items, func(i Item) bool { return i.Subject == a.Subject }) {
+			if !hasLater && slices.ContainsFunc(items, func(i model.Item) bool { return i.Subject == a.Subject }) {
 				latest[a.Subject] = a
 			}
 		}
@@ -89,7 +93,7 @@ func readLatestActs(ctx context.Context, v *record.View, items []Item) (map[coun
 
 // A change is what is known about a record that is not as an operator has seen it.
 type change struct {
-	action     Action // that the operator wanted
+	action     model.Action // that the operator wanted
 	seen       string
 	after, now time.Time
 
@@ -100,26 +104,26 @@ type change struct {
 }
 
 // questions are the actions that answer the same question about a record.
-var questions = [][]Action{{Found, Absent, GiveUp}, {Retry, Skip, GiveOutcome}, {Run}, {Dismiss}, {Replay, Withdraw}}
+var questions = [][]model.Action{{model.Found, model.Absent, model.GiveUp}, {model.Retry, model.Skip, model.GiveOutcome}, {model.Run}, {model.Dismiss}, {model.Replay, model.Withdraw}}
 
 func (c *change) isByOperator() bool {
-	done := Action(c.act.Action)
+	done := model.Action(c.act.Action)
 	switch {
 	case c.act.Operator == "":
 		return false
-	case done == Erase:
+	case done == model.Erase:
 		return true
 	case !c.after.IsZero(): // two acts can have the same time
 		return c.act.At.After(c.after) || (c.act.At.Equal(c.after) && c.isShown)
 	}
-	isRival := slices.ContainsFunc(questions, func(answers []Action) bool {
+	isRival := slices.ContainsFunc(questions, func(answers []model.Action) bool {
 		return slices.Contains(answers, c.action) && slices.Contains(answers, done)
 	})
 	return c.isShown || (isRival && c.now.Sub(c.act.At) <= rivalWithin)
 }
 
 // noteAct takes an act that the record has itself, unless the log has a later one.
-func (c *change) noteAct(s countersign.Subject, action Action, a occurrence.Act) {
+func (c *change) noteAct(s countersign.Subject, action model.Action, a occurrence.Act) {
 	if a.Operator != "" && a.Operator != reserved.Application && a.At.After(c.act.At) {
 		c.act = audit.Act{At: a.At, Operator: a.Operator, Action: string(action), Subject: s, Reason: a.Reason}
 	}
@@ -139,17 +143,17 @@ func readChange(ctx context.Context, v *record.View, s countersign.Subject, c *c
 	case countersign.DeliverySubject:
 		r, err := v.DB.GetEvidence(ctx, names[0])
 		c.noteAct(s, "resolve", occurrence.Act{Operator: r.Operator, Reason: r.OperatorReason, At: r.OperatorAt})
-		c.isShown = Action(c.act.Action) != Absent || !r.AttemptedAt.After(c.act.At) // the other decisions are final
-		if done := Action(c.act.Action); done == Replay || done == Withdraw {        // a consumer can have changed it since
+		c.isShown = model.Action(c.act.Action) != model.Absent || !r.AttemptedAt.After(c.act.At) // the other decisions are final
+		if done := model.Action(c.act.Action); done == model.Replay || done == model.Withdraw {  // a consumer can have changed it since
 			c.isShown = false
 		}
 		return err
 	case countersign.EffectSubject:
-		wasParked := c.action == Retry || c.action == Skip
-		c.isShown = Action(c.act.Action) == Skip || (Action(c.act.Action) == Retry && wasParked)
+		wasParked := c.action == model.Retry || c.action == model.Skip
+		c.isShown = model.Action(c.act.Action) == model.Skip || (model.Action(c.act.Action) == model.Retry && wasParked)
 	case countersign.TriggerSubject:
 		_, paused, err := v.ReadTrigger(ctx, record.ScopeOf(names[0], names[1]), names[2])
-		c.noteAct(s, Pause, paused)
+		c.noteAct(s, model.Pause, paused)
 		c.isShown = true // no worker changes its settings
 		return err
 	case countersign.OwnerSubject:
@@ -160,22 +164,22 @@ func readChange(ctx context.Context, v *record.View, s countersign.Subject, c *c
 
 func (c *change) noteJob(o occurrence.Occurrence) {
 	s := record.JobSubject(o.ID)
-	c.noteAct(s, Retry, o.RetriedBy)
+	c.noteAct(s, model.Retry, o.RetriedBy)
 	// A cancellation is the job's last change but for these, also if the log has another act with the same time.
-	if !slices.Contains([]Action{Undo, Erase, Dismiss}, Action(c.act.Action)) && o.CancelledBy.Operator != "" {
+	if !slices.Contains([]model.Action{model.Undo, model.Erase, model.Dismiss}, model.Action(c.act.Action)) && o.CancelledBy.Operator != "" {
 		c.act = audit.Act{}
-		c.noteAct(s, Cancel, o.CancelledBy)
+		c.noteAct(s, model.Cancel, o.CancelledBy)
 	}
-	done := Action(c.act.Action)
+	done := model.Action(c.act.Action)
 	isUntouched := o.State == occurrence.Waiting && !o.DueAt.After(c.act.At)
-	isUndoNews := done == Undo && (c.after.IsZero() || c.action == Undo) // else the operator knew of it, and a worker has ended the flow
-	c.isShown = done == Cancel || done == Dismiss || isUndoNews || isUntouched || (done == Retry && c.wasQuarantined(o))
+	isUndoNews := done == model.Undo && (c.after.IsZero() || c.action == model.Undo) // else the operator knew of it, and a worker has ended the flow
+	c.isShown = done == model.Cancel || done == model.Dismiss || isUndoNews || isUntouched || (done == model.Retry && c.wasQuarantined(o))
 }
 
 // wasQuarantined reports whether the operator has seen a job in quarantine, which only an operator can end.
 func (c *change) wasQuarantined(o occurrence.Occurrence) bool {
 	if c.seen == "" {
-		return c.action == Retry && !jobstep.IsFlow(o.Trigger)
+		return c.action == model.Retry && !jobstep.IsFlow(o.Trigger)
 	}
 	for epoch := o.Epoch - min(o.Epoch, mostEpochs); epoch <= o.Epoch; epoch++ {
 		if c.seen == record.Mark(string(occurrence.Quarantined), strconv.FormatUint(epoch, 10)) {
