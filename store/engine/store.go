@@ -68,7 +68,7 @@ type storeBase struct {
 	checker        driver.IntegrityChecker
 }
 
-// processState is common to the stores of a process on one database: see [Beside].
+// processState is common to the stores of a process on one database: see [sibling].
 type processState struct {
 	shared txn.Shared
 	events events.Cache
@@ -102,8 +102,7 @@ type Options struct {
 	Remote bool
 
 	// OneWriter says that only one transaction can write at a time. The engine then calls Transact for one caller at a time, after
-	// Writable. Renewals of leases go first, and no lease of this process expires while the body of [InTx] holds them up. The stores
-	// of [Beside] take this option from the first one.
+	// Writable. Renewals of leases go first, and no lease of this process expires while the body of [InTx] holds them up.
 	OneWriter bool
 
 	// MaxDeletes is for a database that limits the size or the duration of a transaction, or has only one writer.
@@ -127,19 +126,24 @@ type Options struct {
 	Connections int
 }
 
+// A sibling is the driver of one of several handles that a process has of a database. Appends through one wake those
+// who wait on another.
+type sibling interface {
+	// FirstStore returns the store whose state they share, or a zero one while that is being made.
+	FirstStore() Store
+}
+
 // New returns a store on a database.
 func New(db driver.Driver, opts Options) Store {
+	withoutFaults, _ := unwrapFaults(db)
+	if s, ok := withoutFaults.(sibling); ok && s.FirstStore().base != nil {
+		return newStore(db, opts, s.FirstStore().base.process)
+	}
 	process := &processState{}
 	if opts.OneWriter {
 		process.writeLock = group.NewWriteLock()
 	}
 	return newStore(db, opts, process)
-}
-
-// Beside returns a store on another handle of the same database. Appends through one
-// wake those who wait on the other.
-func Beside(s Store, db driver.Driver, opts Options) Store {
-	return newStore(db, opts, s.base.process)
 }
 
 func newStore(db driver.Driver, opts Options, process *processState) Store {

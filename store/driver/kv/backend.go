@@ -56,8 +56,12 @@ func (d *Database) OpenWith(opts *OpenOptions) Backend {
 		o.Clock = countersign.SystemClock{}
 	}
 	h := &handle{database: d, clock: o.Clock, faults: o.Faults}
-	return Backend{Store: engine.Beside(d.first, o.Faults.Wrap(h), engine.Options{BusyTimeout: d.options.BusyTimeout, Telemetry: o.Telemetry, Keys: o.Keys}), handle: h}
+	options := engine.Options{BusyTimeout: d.options.BusyTimeout, Telemetry: o.Telemetry, Keys: o.Keys}
+	return Backend{Store: engine.New(o.Faults.Wrap(h), options), handle: h}
 }
+
+// FirstStore lets the engine share its state between all handles of the database.
+func (h *handle) FirstStore() engine.Store { return h.database.first }
 
 // Close closes the handle. The database keeps everything that was committed. It returns nil, also
 // when called again.
