@@ -50,7 +50,7 @@ func TestWorstRecordOfAnOrderDecidesItsVerdict(t *testing.T) {
 		assert.Equal(t, order != incident.Refused, v.NeedsAttention, v.Text)
 	}
 	doubt := onlyVerdict(t, shop.DB, "order-4")
-	assert.Equal(t, []ops.Action{ops.Found, ops.Absent, ops.GiveUp}, show(t, shop.DB, doubt.Subject).Items[0].Actions)
+	assert.Equal(t, []ops.Action{ops.Found, ops.Absent}, show(t, shop.DB, doubt.Subject).Items[0].Actions)
 	assert.Equal(t, doubt, show(t, shop.DB, "message/place-order/order-4").Verdict)
 }
 

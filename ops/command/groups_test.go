@@ -113,7 +113,7 @@ func TestRunAllEndsSleepsOnlyIfTheyAreChosen(t *testing.T) {
 	s.startTrials("1", "2")
 	s.failWith(errors.New("down"), "3")
 
-	assert.Regexp(t, `(?s)bill 3 +retrying: down.*flow:trial 1 +sleeping`, s.run(0, "list -state waiting"))
+	assert.Regexp(t, `(?s)bill 3 +retrying: down.*flow:trial 1 +waits for the end of the sleep`, s.run(0, "list -state waiting"))
 	assert.Contains(t, s.run(0, "run -reason r -dry-run -json -state waiting"), `"included":{"retrying":1},"left_out":{"sleeping":2}`)
 	out := s.run(0, "run -reason r -all")
 	assert.Contains(t, out, "1 record: 1 done")

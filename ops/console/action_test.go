@@ -5,8 +5,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/internal/testing/harness/storedsteps"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -34,6 +37,9 @@ func TestEachActionIsDoneAndRecorded(t *testing.T) {
 	} {
 		t.Run(c.list+" "+c.button, func(t *testing.T) {
 			shop := incident.New(t, "")
+			if c.button == "Give up" {
+				addStoredCallInDoubt(t, shop)
+			}
 			preview := newClient(t, shop.DB, "blind").get("?page=list&" + c.list).click(c.button)
 			story := preview.submit("reason", "I have checked", "evidence", "ch_1", "operator", "somebody else")
 			assert.Contains(t, story.text(), c.done+" by blind: ")
@@ -89,4 +95,15 @@ func TestOnlyOfferedActionsAreDone(t *testing.T) {
 	}
 	assert.Equal(t, before, exportOf(t, shop))
 	assert.NotContains(t, preview.click("Back to the timeline").get(strings.Replace(action, "page=action", "page=story&done=retry", 1)).text(), "Retried by")
+}
+
+// addStoredCallInDoubt adds the call of a job that is no flow. Unlike a flow's call, it can be given up.
+func addStoredCallInDoubt(t *testing.T, shop *incident.Shop) {
+	t.Helper()
+	_, err := occurrence.Define[int]("pay", occurrence.JobOptions{}).Record(t.Context(), shop.DB, 1, nil)
+	require.NoError(t, err)
+	claim := occurrence.ClaimOccurrences{Scope: countersign.DefaultScope(), Worker: "w", Triggers: []string{"pay"}}
+	claimed, err := shop.DB.ClaimOccurrences(t.Context(), claim)
+	require.NoError(t, err)
+	require.NoError(t, storedsteps.WriteLostCall(t.Context(), shop.DB, claimed[0], "charge", "timeout"))
 }

@@ -37,7 +37,7 @@ func TestErrorOfACallInDoubtIsShownOnlyWithPayloads(t *testing.T) {
 }
 
 func TestPageOfAJobKindDoesNotCallAJobInDoubtFine(t *testing.T) {
-	page := newClient(t, incident.New(t, "").DB, "ann").get("?page=overview&kind=trigger&name=flow:checkout").text()
-	assert.Contains(t, page, "1 job has a call in doubt")
+	page := newClient(t, incident.New(t, "").DB, "ann").get("?page=overview&kind=trigger&name=" + incident.Checkout.Trigger()).text()
+	assert.Contains(t, page, "1 flow has a call in doubt")
 	assert.NotContains(t, page, "Work moves")
 }

@@ -112,7 +112,7 @@ func TestTabsCountStatesAndLeaveOutRareReasons(t *testing.T) {
 	waiting := list.click("Waiting 4")
 	assert.Equal(t, 4, waiting.numRows())
 	assert.Contains(t, waiting.text(), "no mail server Retrying")
-	assert.Regexp(t, `free-period f flow .*Sleeping`, waiting.text())
+	assert.Regexp(t, `flow:free-period f job .*Sleeping`, waiting.text())
 	assert.Contains(t, s.ann.search("f").text(), "Sleeping")
 }
 
