@@ -448,3 +448,28 @@ func TestCallThatWasNotDoneIsMadeAgain(t *testing.T) {
 	w.work(worker, time.Minute)
 	w.requireResult("card")
 }
+
+func TestStoppingWorkerBeginsNoCallAndCutsNoneOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.start()
+		worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+			_, _ = flow.Call(f, "first", func(ctx context.Context, key string) (string, error) {
+				select {
+				case <-time.After(6 * time.Second):
+					return w.book("first")(ctx, key)
+				case <-ctx.Done():
+					return "", ctx.Err()
+				}
+			}, nil)
+			return flow.Call(f, "second", w.book("second"), nil, flow.Attempts(1))
+		})
+		running, stop := context.WithTimeout(t.Context(), time.Second)
+		defer stop()
+		require.ErrorIs(t, worker.Run(running), context.DeadlineExceeded)
+		w.requireBooked("first")
+		w.work(worker)
+		w.requireResult("second")
+		w.requireBooked("first", "second")
+	})
+}
