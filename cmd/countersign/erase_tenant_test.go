@@ -23,6 +23,7 @@ func TestEraseTenantNeedsItsPreviewAndLeavesNoData(t *testing.T) {
 		claimed := s.claim(tenant("eu"), "checkout")
 		s.plantWorkOf(claimed)
 		require.NoError(s, storedsteps.WriteLostCall(ctx, s.db, claimed, "lost", "timeout"))
+		s.fail(claimed)
 		idempotencyKey := jobstep.ProviderKey(claimed.GlobalID, "lost")
 		job := s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "1", LimitKey: marker})
 		caused := countersign.WithCause(ctx, countersign.NewSubject(countersign.JobSubject, job.ID))
