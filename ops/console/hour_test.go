@@ -148,7 +148,7 @@ func TestLastHourOfTooManyTenantsIsALowerBound(t *testing.T) {
 	byTenant := ann.get("?page=overview&kind=trigger&name=export").text()
 	assert.Contains(t, byTenant, "Cancelled 3,200+")
 	assert.Regexp(t, `export \d+ 0 0 1 `, byTenant)
-	assert.Regexp(t, `export \d+ \? \? \? `, byTenant)
+	assert.Regexp(t, `export \d+ \? \? \? `, ann.get("?page=overview&kind=trigger&name=export&from=4000").text())
 }
 
 func TestFailedFlowsAreFoundBehindCompletedOnes(t *testing.T) {
@@ -174,7 +174,7 @@ type withoutEndedJobs struct {
 }
 
 func (d withoutEndedJobs) Read(ctx context.Context, reads ...*driver.Read) error {
-	if slices.ContainsFunc(reads, func(r *driver.Read) bool { return r.Table.Name == "occurrences" && r.Until != nil }) {
+	if slices.ContainsFunc(reads, func(r *driver.Read) bool { return r.Table.Name == "occurrences" && r.Descending }) {
 		*d.failures++
 		return errors.New("too slow")
 	}
