@@ -84,7 +84,7 @@ func TestFailureEndsWhenAnotherConsumerSucceeds(t *testing.T) {
 		repaired := consume(nil)
 		states := func() (all []string) {
 			synctest.Wait()
-			found, err := ops.Find(ctx, struct{ store.Backend }{db}, "1")
+			found, err := ops.Find(ctx, store.Wrap(db), "1")
 			require.NoError(t, err)
 			for _, i := range found {
 				all = append(all, i.State)

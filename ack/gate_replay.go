@@ -10,7 +10,6 @@ import (
 	"github.com/countersign/countersign/ack/internal/letters"
 	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/datasubject"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/repeat"
 )
@@ -72,10 +71,7 @@ func (d *replayedDelivery) needsReopening() bool {
 // replayMarked returns the task that handles the dead letters which an operator has marked.
 func (g *Gate) replayMarked(s ReplaySource, handle Handler) receiver.SideTask {
 	return func(receiving, handling context.Context, try func(handle func())) {
-		_, hidden := port.Reach(receiving, g.ledger, port.GetEvidence, func(context.Context) error { return errors.ErrUnsupported })
-		replayer := letters.Replayer{
-			Store: g.letters, Handler: g.c.OperationScope, IsGate: true, Logger: g.o.Logger, BeginsLate: hidden != nil,
-		}
+		replayer := letters.Replayer{Store: g.letters, Handler: g.c.OperationScope, IsGate: true, Logger: g.o.Logger}
 		replayer.Handle = func(ctx context.Context, r deadletter.Review, c deadletter.Content) (result deadletter.Result, err error) {
 			try(func() {
 				if err = receiving.Err(); err == nil { // else the stop has begun while it was waiting

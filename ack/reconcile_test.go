@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -69,7 +70,7 @@ func newFindingGate(t *testing.T, l ack.Ledger) *ack.Gate {
 
 func TestIdleGateReadsNoFinishedRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &listingLedger{Ledger: memory.New()}
+		l := &listingLedger{Ledger: adapter.Of(memory.New())}
 		addRecords(t, l, "shop/payments:done-", 20, stepsOfSuccess)
 		addRecords(t, l, "shop/payments:unconfirmed-", 20, stepsOfSuccess[:3])
 		addRecords(t, l, "shop/payments:failed-", 20, stepsOfFailure)
@@ -111,7 +112,7 @@ func TestReconcilerFindsOpenRecordsWithAndWithoutTheListOfWaitingOnes(t *testing
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l := &listingLedger{Ledger: memory.New(), change: c.change}
+				l := &listingLedger{Ledger: adapter.Of(memory.New()), change: c.change}
 				addRecords(t, l, "shop/refunds:", c.backlog, nil)
 				addRecords(t, l, "shop/invoices:", 1, nil)
 				time.Sleep(time.Minute)

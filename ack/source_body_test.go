@@ -13,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
@@ -239,14 +240,8 @@ func TestWrapperWithItsOwnTransactionsHasCountsAndLetters(t *testing.T) {
 // A sealedStore hides the ledger, and passes no values of a context on.
 type sealedStore struct{ db *memory.Store }
 
-type sealedTx struct{ once.Tx }
-
 func (s sealedStore) InTx(ctx context.Context, body func(context.Context, once.Tx) error) error {
-	return s.db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return body(ctx, sealedTx{tx}) })
-}
-
-func (s sealedTx) LockMessage(_ context.Context, key once.Key) (*once.Record, error) {
-	return s.Tx.LockMessage(context.Background(), key) //nolint:contextcheck // that is the mistake
+	return s.db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return body(ctx, adapter.OfTx(tx)) })
 }
 
 func TestAttemptLimitIsRefusedWhereNothingCounts(t *testing.T) {

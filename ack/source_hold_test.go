@@ -248,7 +248,7 @@ func TestFailureOfAHandlerIsNoOutage(t *testing.T) {
 // A lockedStore never gets the lock of the message "locked".
 type lockedStore struct{ db *memory.Store }
 
-type lockedTx struct{ once.Tx }
+type lockedTx struct{ *memory.Tx }
 
 func (s lockedStore) InTx(ctx context.Context, body func(context.Context, lockedTx) error) error {
 	return s.db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return body(ctx, lockedTx{tx}) })

@@ -9,6 +9,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
@@ -64,18 +66,36 @@ func TestRejectedBodyIsKeptUnlessSomebodyElseDecides(t *testing.T) {
 	}
 }
 
-// A letterlessLedger takes refusals, and fails to reach the dead letters. It has no port, so GetEvidence is the way to them.
+// letterless returns a store that takes refusals, and asks failure each time that its dead letters are reached.
+func letterless(db *memory.Store, failure func() error) letterlessLedger {
+	return letterlessLedger{db, db, port.Carry(letterlessPort{port.Of(db), failure})}
+}
+
 type letterlessLedger struct {
 	store.Backend
 	once.Database[*memory.Tx]
+	port.Carrier
+}
+
+type letterlessPort struct {
+	port.Port
 	failure func() error
 }
 
-func (l letterlessLedger) GetEvidence(ctx context.Context, key string) (ack.Record, error) {
-	if err := l.failure(); err != nil {
-		return ack.Record{}, err
+func (p letterlessPort) Letters() deadletter.Store {
+	if err := p.failure(); err != nil {
+		return failingLetters{p.Port.Letters(), err}
 	}
-	return l.Backend.GetEvidence(ctx, key)
+	return p.Port.Letters()
+}
+
+type failingLetters struct {
+	deadletter.Store
+	err error
+}
+
+func (l failingLetters) KeepLetter(context.Context, deadletter.Letter) (string, error) {
+	return "", l.err
 }
 
 func TestBrokerIsNotToldBeforeTheBodyIsKept(t *testing.T) {
@@ -83,12 +103,12 @@ func TestBrokerIsNotToldBeforeTheBodyIsKept(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
 			sound := memory.New()
-			db := letterlessLedger{sound, sound, func() error {
+			db := letterless(sound, func() error {
 				if time.Since(began) < time.Minute {
 					return countersign.ErrRetryable
 				}
 				return nil
-			}}
+			})
 			b := newLeasingBroker(&leasingBroker{limit: 1})
 			b.send("", "")
 			b.messages[0].ID = "id"
@@ -155,10 +175,10 @@ func TestFailingMessageIsReportedUntilItSucceeds(t *testing.T) {
 
 func TestSuccessTouchesNoLettersAndNoCounts(t *testing.T) {
 	sound := memory.New()
-	db := letterlessLedger{sound, sound, func() error {
+	db := letterless(sound, func() error {
 		t.Error("the store of letters was reached")
 		return nil
-	}}
+	})
 	again := message("b", "")
 	again.ReceiveCount = 5
 	b := newBroker(message("a", ""), again)

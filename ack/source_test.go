@@ -13,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -223,7 +224,7 @@ func TestLastDelivery(t *testing.T) {
 type answersOnly struct{ db *memory.Store }
 
 func (a answersOnly) InTx(ctx context.Context, body func(context.Context, once.Tx) error) error {
-	return a.db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return body(ctx, struct{ once.Tx }{tx}) })
+	return a.db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return body(ctx, adapter.OfTx(tx)) })
 }
 
 func TestOnceRecordsRefusalsWithoutALedger(t *testing.T) {

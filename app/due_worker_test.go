@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/app"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
@@ -71,16 +72,17 @@ func TestJobThatOutlastsWorkerRunDueGoesBehindTheOthers(t *testing.T) {
 	})
 }
 
-// A contextLosingStore hides the marks of a release, as a server or an adapter does.
-type contextLosingStore struct{ store.Wrapper }
+// A setbackLosingStore does not learn that a job yields, as a server doesn't.
+type setbackLosingStore struct{ store.Wrapper }
 
-func (s contextLosingStore) ReleaseOccurrence(_ context.Context, req occurrence.ReleaseOccurrence) (occurrence.Settled, error) {
-	return s.Wrapper.ReleaseOccurrence(context.Background(), req)
+func (s setbackLosingStore) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOccurrence) (occurrence.Settled, error) {
+	req.Setback = jobwait.Setback{}
+	return s.Wrapper.ReleaseOccurrence(ctx, req)
 }
 
-func TestJobYieldsAlsoIfTheStoreSeesNoMarks(t *testing.T) {
+func TestJobYieldsAlsoIfTheStoreSeesNoSetback(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, db *memory.Store) {
-		service := app.New(contextLosingStore{store.Wrap(db)}, app.Options{Logger: quiet})
+		service := app.New(setbackLosingStore{store.Wrap(db)}, app.Options{Logger: quiet})
 		chore.Handle(service.Worker, doChore)
 		recordChores(t, db, chore, "hangs", 1, time.Hour)
 		recordChores(t, db, chore, "healthy", 20, time.Second)

@@ -115,7 +115,7 @@ func (s *Service) checkCall(ctx context.Context) error {
 
 // checkSetUp returns the first mistake of the service, if it runs with these options. The caller holds s.mu.
 func (s *Service) checkSetUp(o Options) error {
-	if err := cmp.Or(o.check(), s.checkKinds()); err != nil {
+	if err := cmp.Or(o.check(), port.CheckWrapper(s.db), s.checkKinds()); err != nil {
 		return err
 	}
 	for _, srv := range s.servers {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	ours "github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
@@ -123,7 +124,7 @@ func newQueue(b *testing.B, db ours.Backend) queue {
 			return err
 		},
 		work: func(ctx context.Context, handle func(id int), done func(n int)) error {
-			w := occurrence.NewWorker(counting{db, done}, scope, occurrence.WorkerOptions{Concurrency: occurrence.MaxClaims})
+			w := occurrence.NewWorker(counting{db, port.Pass(db), done}, scope, occurrence.WorkerOptions{Concurrency: occurrence.MaxClaims})
 			occurrence.Handle(w, "job", func(_ context.Context, j job, _ occurrence.Claimed) error {
 				handle(j.ID)
 				return nil
@@ -137,6 +138,7 @@ func newQueue(b *testing.B, db ours.Backend) queue {
 // counting counts what is completed.
 type counting struct {
 	occurrence.Queue
+	port.Carrier
 	done func(n int)
 }
 

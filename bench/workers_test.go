@@ -73,13 +73,13 @@ func postgresStore(b *testing.B) ours.Backend {
 
 // A callerQueue tells each caller when the completion of its job is stored. The payload of a job is the number of its caller.
 type callerQueue struct {
-	ours.Backend
+	ours.Wrapper
 	callers sync.Map // by the job's id
 	ended   [callers]chan error
 }
 
 func newCallerQueue(db ours.Backend) *callerQueue {
-	q := &callerQueue{Backend: db}
+	q := &callerQueue{Wrapper: ours.Wrap(db)}
 	for i := range q.ended {
 		q.ended[i] = make(chan error, 1)
 	}

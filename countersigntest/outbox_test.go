@@ -72,7 +72,7 @@ func TestOutboxHasOnlyWhatWasCommitted(t *testing.T) {
 	require.NoError(t, relay.Send(t.Context(), db, paid("ada", "1", 2)))
 	want := countersigntest.OutboxMessage[[]byte]{Kind: "paid", Key: "ada", ID: "1", SentAt: test.Now(), Payload: []byte(`{"Cents":2}`)}
 	assert.Equal(t, want, countersigntest.Outbox[[]byte](t, db, "paid", 1)[0])
-	assert.Equal(t, want, countersigntest.Outbox[[]byte](t, struct{ store.Backend }{db}, "paid", 1)[0], "behind a wrapper")
+	assert.Equal(t, want, countersigntest.Outbox[[]byte](t, store.Wrap(db), "paid", 1)[0], "behind a wrapper")
 	assert.Equal(t, "countersigntest: 1 outbox messages of kind \"paid\", want 0; there are 1 in all:\n\tpaid with key \"ada\"",
 		failures(t, func(t testing.TB) { countersigntest.Outbox[invoice](t, db, "paid", 0) }))
 }

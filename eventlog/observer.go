@@ -186,6 +186,9 @@ var errNoHandler = &countersign.MalformedError{Field: "handler", Reason: "is nil
 
 // newObserver checks the options and fills in the defaults.
 func newObserver(observer *Observer) (*Observer, error) {
+	if err := port.CheckWrapper(observer.store); err != nil {
+		return nil, err
+	}
 	o := &observer.o
 	o.Sequence = o.Sequence.Named()
 	if o.Holder == "" {

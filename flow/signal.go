@@ -82,12 +82,11 @@ func (g untypedSignal) sendOnce(ctx context.Context, db occurrence.Queue, to Rec
 	if err != nil {
 		return false, err
 	}
-	flows, err := reach(ctx, db, to.address())
-	if err != nil {
+	if err := checkCall(ctx, db, to.address()); err != nil {
 		return false, err
 	}
 	req := flowstore.Send{Flow: to.address(), Name: g.name, ID: id, Value: text, MayBeUnread: g.mayBeUnread}
-	return sendUntilKnown(ctx, flows, func() (bool, error) { return flows.Send(ctx, req) })
+	return sendUntilKnown(ctx, db, func() (bool, error) { return req.SendThrough(ctx, db) })
 }
 
 // Await is the step that takes the oldest of these signals, or waits for one. After the timeout, the outcome is [ErrTimeout]. With a

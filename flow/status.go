@@ -51,7 +51,7 @@ func readStatus(ctx context.Context, db occurrence.Queue, of Recipient, value an
 		return &countersign.MalformedError{Field: "flow", Reason: "is nil"}
 	}
 	ref := of.address()
-	flows, err := reach(ctx, db, ref)
+	flows, err := readerOf(ctx, db, ref)
 	if err != nil {
 		return err
 	}

@@ -23,7 +23,7 @@ import (
 
 // An erasingStore has an unfinished erasure, as MongoDB can.
 type erasingStore struct {
-	store.Backend
+	store.Wrapper
 	since time.Time
 }
 
@@ -34,7 +34,7 @@ func (s erasingStore) ListErasures(context.Context) ([]retention.Erasure, error)
 func TestEachLimitCoversItsKinds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		database := countersigntest.Memory(t)
-		db := erasingStore{database.Open(), database.Now()}
+		db := erasingStore{store.Wrap(database.Open()), database.Now()}
 		_, err := neglect.Fill(t.Context(), db, database.Now(), database.Advance)
 		require.NoError(t, err)
 		m := observe.New(db, observe.Options{})

@@ -148,6 +148,9 @@ func (m *Monitor) check(ctx context.Context) error {
 }
 
 func readStatus(s Store) (Status, error) {
+	if err := port.CheckWrapper(s); err != nil {
+		return Status{}, err
+	}
 	began := time.Now()
 	report, err := backlog.Read(context.Background(), s, backlog.Options{Timeout: answerTimeout})
 	if err != nil {

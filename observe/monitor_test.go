@@ -13,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/observe/internal/waiting"
 	"github.com/countersign/countersign/store"
@@ -51,7 +52,7 @@ func read(t *testing.T, m *observe.Monitor) (read int, waited time.Duration, err
 // However often somebody asks, the store is read once in each interval.
 func TestReadsAreRare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &slowStore{Store: memory.New()}
+		s := &slowStore{Store: adapter.Of(memory.New())}
 		s.takes.Store(int64(10 * time.Millisecond))
 		m := observe.New(s, observe.Options{Interval: time.Minute})
 		for range 600 {
@@ -67,7 +68,7 @@ func TestReadsAreRare(t *testing.T) {
 // Nobody waits long for a slow store, and it has time for others between two reads.
 func TestSlowStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &slowStore{Store: memory.New()}
+		s := &slowStore{Store: adapter.Of(memory.New())}
 		s.takes.Store(int64(5 * time.Second))
 		m := observe.New(s, observe.Options{})
 		_, waited, err := read(t, m)
@@ -105,7 +106,7 @@ func (s frozenStore) CountEvidence(ctx context.Context) (map[ack.State]int, erro
 
 func TestPauseAfterAFreezeIsCapped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &slowStore{Store: memory.New()}
+		s := &slowStore{Store: adapter.Of(memory.New())}
 		m := observe.New(frozenStore{s}, observe.Options{})
 		for minute := range 11 {
 			_, _ = m.Status(t.Context())
@@ -118,7 +119,7 @@ func TestPauseAfterAFreezeIsCapped(t *testing.T) {
 // A store that hangs does not answer, and is asked again soon.
 func TestStoreHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &slowStore{Store: memory.New()}
+		s := &slowStore{Store: adapter.Of(memory.New())}
 		m := observe.New(s, observe.Options{})
 		_, _, err := read(t, m)
 		require.NoError(t, err)
@@ -174,7 +175,7 @@ func TestHealth(t *testing.T) {
 // The error of a store can have names of hosts and users.
 func TestHealthHidesErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &slowStore{Store: memory.New(), err: errors.New("private")}
+		s := &slowStore{Store: adapter.Of(memory.New()), err: errors.New("private")}
 		code, body := get(t, observe.New(s, observe.Options{}).Handler(observe.Limits{}))
 		assert.Equal(t, http.StatusServiceUnavailable, code)
 		assert.JSONEq(t, `{"healthy": false, "problems": ["the store does not answer"]}`, body)

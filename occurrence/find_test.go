@@ -1,7 +1,6 @@
 package occurrence_test
 
 import (
-	"context"
 	"errors"
 	"testing"
 
@@ -46,47 +45,4 @@ func TestFindTellsAMissingJobFromAMissingMethod(t *testing.T) {
 	require.NoError(t, err)
 	_, err = job.Find(ctx, db, "key", tenant)
 	assert.ErrorAs(t, err, unknown)
-}
-
-// A readRouter leads reads to one queue, and knows nothing of FindUniqueKey.
-type readRouter struct {
-	store.Wrapper
-	target store.Wrapper
-	scope  countersign.Scope
-}
-
-func (r readRouter) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
-	req.Scope = r.scope
-	return r.target.ReadOccurrence(ctx, req)
-}
-
-// A keyRouter also leads FindUniqueKey to that queue.
-type keyRouter struct{ readRouter }
-
-func (r keyRouter) FindUniqueKey(ctx context.Context, req occurrence.FindUniqueKey) (string, error) {
-	req.Scope = r.scope
-	return r.target.FindUniqueKey(ctx, req)
-}
-
-func TestFindRefusesAWrapperThatReadsElsewhere(t *testing.T) {
-	ctx := t.Context()
-	embedded := store.Wrap(countersigntest.Memory(t).Open())
-	job := occurrence.Define[int]("job", occurrence.JobOptions{})
-	for name, router := range map[string]readRouter{
-		"another store": {embedded, store.Wrap(countersigntest.Memory(t).Open()), countersign.DefaultScope()},
-		"another scope": {embedded, embedded, countersign.Namespace{EventStore: "shop", Name: "acme"}.Scope()},
-	} {
-		_, err := job.Record(ctx, router.target, 7, &occurrence.RecordOptions{ID: "id", UniqueKey: "key", Scope: router.scope})
-		require.NoError(t, err, name)
-
-		_, err = job.Find(ctx, router, "key", nil)
-		assert.ErrorIs(t, err, errors.ErrUnsupported, name)
-		assert.NotErrorAs(t, err, new(*occurrence.UnknownOccurrenceError), name)
-
-		ref, err := job.Find(ctx, keyRouter{router}, "key", nil)
-		require.NoError(t, err, name)
-		assert.Equal(t, "id", ref.ID(), name)
-	}
-	_, err := job.Find(ctx, readRouter{embedded, embedded, countersign.DefaultScope()}, "key", nil)
-	assert.ErrorAs(t, err, new(*occurrence.UnknownOccurrenceError), "a wrapper that changes nothing")
 }

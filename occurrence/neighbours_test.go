@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -45,7 +46,7 @@ func runUntilKilled(t *testing.T, medium *memory.Medium, workers [][]string) {
 	defer cancel()
 	var running sync.WaitGroup
 	for _, triggers := range workers {
-		w := occurrence.NewWorker(struct{ occurrence.Queue }{db}, countersign.Scope{}, occurrence.WorkerOptions{})
+		w := occurrence.NewWorker(adapter.Of(db), countersign.Scope{}, occurrence.WorkerOptions{})
 		for _, trigger := range triggers {
 			w.Handle(trigger, func(context.Context, occurrence.Claimed) error {
 				time.Sleep(10 * time.Millisecond)

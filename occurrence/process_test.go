@@ -16,6 +16,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
@@ -171,7 +172,7 @@ func TestPausedWorker(t *testing.T) {
 	defer stop()
 	// Paused in the middle of a write, the process would keep a lock that the other worker needs. So no
 	// renewal reaches the store before the pause, and RunDue claims nothing beside its handler.
-	queue := &faulty{Queue: db, renew: func() error {
+	queue := &faulty{Queue: adapter.Of(db), renew: func() error {
 		if resumed.Err() == nil {
 			return countersign.ErrRetryable
 		}

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/trigger"
@@ -197,7 +198,7 @@ func TestHandlersEndWithTheirLease(t *testing.T) {
 		db := newQueue(t)
 		record(t, db, 1)
 		failure := errors.New("no route to host")
-		w := occurrence.NewWorker(&faulty{Queue: db, renew: func() error { return failure }}, scope, occurrence.WorkerOptions{})
+		w := occurrence.NewWorker(&faulty{Queue: adapter.Of(db), renew: func() error { return failure }}, scope, occurrence.WorkerOptions{})
 		began := time.Now()
 		var checked atomic.Int32
 		w.Handle("send", func(ctx context.Context, o occurrence.Claimed) error {
@@ -213,7 +214,7 @@ func TestHandlersEndWithTheirLease(t *testing.T) {
 		_ = during(t, w, func() { time.Sleep(time.Minute) })
 
 		record(t, db, 2)
-		w = occurrence.NewWorker(&faulty{Queue: db, renew: func() error { return &occurrence.LeaseLostError{} }}, scope, occurrence.WorkerOptions{})
+		w = occurrence.NewWorker(&faulty{Queue: adapter.Of(db), renew: func() error { return &occurrence.LeaseLostError{} }}, scope, occurrence.WorkerOptions{})
 		w.Handle("send", func(ctx context.Context, o occurrence.Claimed) error {
 			<-ctx.Done()
 			if o.IdempotencyID == "2" && o.Attempt == 1 {
@@ -237,7 +238,7 @@ func TestLateClaimsAreGivenBack(t *testing.T) {
 			db := newQueue(t)
 			record(t, db, 1)
 			lost := func() error { return &occurrence.LeaseLostError{} } // a renewal would let the handler begin after all
-			w := occurrence.NewWorker(&faulty{Queue: db, claimed: claimed, renew: lost}, scope, occurrence.WorkerOptions{})
+			w := occurrence.NewWorker(&faulty{Queue: adapter.Of(db), claimed: claimed, renew: lost}, scope, occurrence.WorkerOptions{})
 			w.Handle("send", func(context.Context, occurrence.Claimed) error {
 				t.Error("the handler has begun", name)
 				return nil
@@ -256,7 +257,7 @@ func TestWorkerStopsWhileTheDatabaseIsAway(t *testing.T) {
 		db := newQueue(t)
 		record(t, db, 1)
 		asked := 0
-		w := occurrence.NewWorker(&faulty{Queue: db, complete: func() error { asked++; return countersign.ErrRetryable }}, scope, occurrence.WorkerOptions{})
+		w := occurrence.NewWorker(&faulty{Queue: adapter.Of(db), complete: func() error { asked++; return countersign.ErrRetryable }}, scope, occurrence.WorkerOptions{})
 		w.Handle("send", func(context.Context, occurrence.Claimed) error { return nil })
 		err := during(t, w, func() { time.Sleep(time.Second) })
 		assert.ErrorIs(t, err, context.Canceled, "no handler goes on")

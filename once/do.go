@@ -1,6 +1,7 @@
 package once
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
@@ -67,7 +69,7 @@ func do(ctx context.Context, db Database[Tx], store any, m Message, handle handl
 		return err
 	}
 	key := m.key()
-	if err := key.Check(); err != nil {
+	if err := cmp.Or(key.Check(), port.CheckTelemetry(store)); err != nil {
 		return err
 	}
 	ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.MessageSubject, m.Handler, m.ID))

@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
@@ -38,7 +39,7 @@ func TestActsHaveTheUsersOwnIDsUntilTheErasure(t *testing.T) {
 	annDoes(t, shop.DB, ops.Skip, firstOf(t, shop.DB, countersign.EffectSubject))
 	require.NoError(t, shop.DB.RecordAct(t.Context(), audit.Act{Operator: "ann", Action: "look", Subject: "job/no-id"}))
 	assert.ElementsMatch(t, []string{"send-invoice order-1", "call charge of flow:checkout order-4", "outbox message mail of order-6"}, titlesOfActs(t, shop.DB))
-	assert.Empty(t, titlesOfActs(t, forgetful{shop.DB}))
+	assert.Empty(t, titlesOfActs(t, adapter.Of(shop.DB)))
 
 	shop.Advance(time.Second)
 	for _, s := range []countersign.Subject{job.Subject, call.Cause, "owner/order-6"} {

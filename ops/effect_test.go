@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -148,39 +149,19 @@ func TestRetryOfAFailedMessageNamesRun(t *testing.T) {
 	assert.ErrorContains(t, err, "use the action run")
 }
 
-// A splitOutbox has its outbox in another store than its jobs.
-type splitOutbox struct {
-	store.Wrapper
-	outbox store.Backend
-}
+// An outboxGuard forbids "send now".
+type outboxGuard struct{ store.Wrapper }
 
-func (s splitOutbox) ListEffects(ctx context.Context, req relay.ListEffects) ([]relay.EffectStatus, error) {
-	if s.outbox == nil {
-		return nil, errOutboxIsForbidden
-	}
-	return s.outbox.ListEffects(ctx, req)
-}
+func (outboxGuard) WakeEffect(context.Context, relay.WakeEffect) error { return assert.AnError }
 
-var errOutboxIsForbidden = errors.New("the outbox is forbidden")
-
-// A hidingOutbox does not pass the context on, and embeds no whole store.
-type hidingOutbox struct{ store.Backend }
-
-func (h hidingOutbox) ListEffects(_ context.Context, req relay.ListEffects) ([]relay.EffectStatus, error) {
-	return h.Backend.ListEffects(context.Background(), req)
-}
-
-func TestSendNowGoesWhereAWrapperLeads(t *testing.T) {
-	type narrow struct{ store.Backend }
+func TestWrapperSeesSendNow(t *testing.T) {
 	for name, c := range map[string]struct {
 		wrap func(store.Backend) store.Backend
 		want error
 	}{
-		"whole":  {func(db store.Backend) store.Backend { return store.Wrap(db) }, nil},
-		"narrow": {func(db store.Backend) store.Backend { return narrow{db} }, nil},
-		"split":  {func(db store.Backend) store.Backend { return splitOutbox{store.Wrap(memory.New()), db} }, nil},
-		"guard":  {func(db store.Backend) store.Backend { return splitOutbox{store.Wrap(db), nil} }, errOutboxIsForbidden},
-		"hiding": {func(db store.Backend) store.Backend { return hidingOutbox{db} }, errors.ErrUnsupported},
+		"whole":   {func(db store.Backend) store.Backend { return store.Wrap(db) }, nil},
+		"guard":   {func(db store.Backend) store.Backend { return outboxGuard{store.Wrap(db)} }, assert.AnError},
+		"adapter": {adapter.Of, errors.ErrUnsupported},
 	} {
 		t.Run(name, func(t *testing.T) {
 			db := memory.New()

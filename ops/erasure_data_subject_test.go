@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
@@ -327,7 +328,7 @@ func TestErasureOfADataSubjectRefusesBadInput(t *testing.T) {
 	}
 	assert.ErrorIs(t, erase(s.db, signed, " "), countersign.ErrMalformed)
 	assert.ErrorIs(t, erase(s.db, ops.Decision{Operator: "ann"}, "ada"), countersign.ErrMalformed)
-	assert.ErrorIs(t, erase(struct{ store.Backend }{s.db}, signed, "ada"), errors.ErrUnsupported)
+	assert.ErrorIs(t, erase(adapter.Of(s.db), signed, "ada"), errors.ErrUnsupported)
 	assert.ErrorIs(t, s.db.InTx(t.Context(), func(ctx context.Context, tx *memory.Tx) error {
 		_, err := ops.EraseDataSubject(ctx, tx, signed, "ada", nil)
 		return err

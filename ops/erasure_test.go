@@ -19,6 +19,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/internal/testing/harness/storedsteps"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
@@ -544,7 +545,7 @@ func TestErasureWorksBehindAWrapper(t *testing.T) {
 func TestWhatAStoreCannotEraseRemainsWithItsError(t *testing.T) {
 	d := newPrivacyDesk(t)
 	d.record(plainJob, personalData, occurrence.RecordOptions{ID: person})
-	d.db = forgetful{d.db}
+	d.db = adapter.Of(d.db)
 	_, err := ops.PlanErasure(t.Context(), d.db, fullScan)
 	require.ErrorIs(t, err, errors.ErrUnsupported)
 	outcome := d.erase(d.plan(quickSearch))

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
@@ -235,7 +236,7 @@ func TestJobThatHasRecoveredIsNoFailedFlow(t *testing.T) {
 	require.Contains(t, titles(listAll(t, s.db, ops.Filter{State: "completed"})), "mail welcome completed")
 
 	for _, f := range []ops.Filter{{State: "failed"}, {State: "failed", Limit: 1}} {
-		assert.Equal(t, []string{"flow:checkout fails failed"}, titles(listAll(t, forgetful{s.db}, f)))
+		assert.Equal(t, []string{"flow:checkout fails failed"}, titles(listAll(t, adapter.Of(s.db), f)))
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
@@ -351,7 +352,7 @@ func TestErrorsThatLookLikeOurWordsChangeNoReason(t *testing.T) {
 		require.NoError(t, err)
 	}
 	s.work()
-	for _, db := range []store.Backend{s.db, forgetful{s.db}} {
+	for _, db := range []store.Backend{s.db, adapter.Of(s.db)} {
 		assert.Len(t, listAll(t, db, ops.Filter{State: "retrying"}), 2*len(texts))
 	}
 }
@@ -374,7 +375,7 @@ func TestStoreWithoutPrivateReadsTellsWhatThePublicFieldsShow(t *testing.T) {
 	s.add(job, "postpones", occurrence.RecordOptions{})
 	s.start("sleeps")
 	s.start("awaits")
-	db := forgetful{s.db}
+	db := adapter.Of(s.db)
 	assert.Equal(t, []string{"job fails waiting"}, titles(listAll(t, db, ops.Filter{State: "retrying"})))
 	assert.Equal(t, []string{"flow:checkout awaits waiting"}, titles(listAll(t, db, ops.Filter{State: "awaiting_signal"})))
 	assert.Equal(t, []string{"flow:checkout sleeps waiting"}, titles(listAll(t, db, ops.Filter{State: "sleeping"})))

@@ -120,14 +120,8 @@ func reachKindPauses(ctx context.Context, db store.Backend) (inspect.KindPauses,
 	if s.HasTenant() {
 		return nil, nil
 	}
-	p, err := inspect.ReachJobs(ctx, s.DB)
-	if port.IsHidden(err) {
-		return nil, nil
-	}
-	if err != nil || p == nil {
-		return nil, err
-	}
-	return p, nil
+	pauses, _ := port.Of(s.DB).(inspect.KindPauses)
+	return pauses, nil
 }
 
 func chooseKinds(all []inspect.KindPause, f Filter) (chosen []KindPause) {

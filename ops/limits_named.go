@@ -22,7 +22,7 @@ type NamedLimit = model.NamedLimit
 // An empty subject is all limits of the default event store, and of the others that have a queue.
 // "limit/EVENT-STORE/NAME" is one limit, and "limit/EVENT-STORE/NAME/KEY" is the same with only that key
 // in its Keys and its counts, whether or not the key is in use. [countersign.NewSubject] makes these with the kind "limit". If there is
-// no such limit, the error is an [*UnknownSubjectError]. If db is not built on package engine, or a wrapper hides that, the error is a
+// no such limit, the error is an [*UnknownSubjectError]. If db is not built on package engine, the error is a
 // [*store.UnsupportedError].
 //
 // The cost does not grow with the number of keys: of more than 2,000, it looks at the first ones, and at those of the jobs that run or

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
@@ -346,7 +347,7 @@ func TestActsOfALimitIncludeThoseOfItsKeys(t *testing.T) {
 }
 
 func TestStoreThatHidesNamedLimitsSaysSo(t *testing.T) {
-	db := forgetful{newLimitedShop(t).db}
+	db := adapter.Of(newLimitedShop(t).db)
 	_, err := ops.ReadNamedLimits(t.Context(), db, "")
 	require.ErrorAs(t, err, new(*store.UnsupportedError))
 	_, err = ops.ChangeLimits(t.Context(), db, ops.LimitsChange{Subject: endpointLimit, Concurrency: 1, Operator: "ann", Reason: "r"})

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
@@ -335,7 +336,10 @@ func TestWrongLimitsAreRefused(t *testing.T) {
 
 func TestLimitsCanBeChangedBehindAWrapperWithoutTransactions(t *testing.T) {
 	m := newMailer(t)
-	wrapped := struct{ store.Backend }{m.db}
+	wrapped := struct {
+		store.Backend
+		port.Carrier
+	}{m.db, port.Pass(m.db)}
 	_, err := ops.ChangeLimits(t.Context(), wrapped, signedByAnn(ops.LimitsChange{Concurrency: 3, Seen: mailLimits(t, wrapped).Seen}))
 	require.NoError(t, err)
 	assert.Equal(t, 3, m.claim(occurrence.Definition{}))

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
@@ -278,15 +279,8 @@ func TestWrongFiltersAreMalformed(t *testing.T) {
 	}
 }
 
-// A forgetful store passes on no context to the call with which package ops asks for its reader.
-type forgetful struct{ store.Backend }
-
-func (f forgetful) FindOccurrences(_ context.Context, req occurrence.FindOccurrences) ([]occurrence.ReadOccurrence, error) {
-	return f.Backend.FindOccurrences(context.Background(), req)
-}
-
 // A oneTenant store hides the other queues.
-type oneTenant struct{ store.Backend }
+type oneTenant struct{ store.Wrapper }
 
 func (oneTenant) ListQueues(context.Context) ([]countersign.Scope, error) {
 	return []countersign.Scope{countersign.Application("shop")}, nil
@@ -297,18 +291,18 @@ func TestStoresBehindWrappers(t *testing.T) {
 		db := stuck(t)
 		whole := listAll(t, db, ops.Filter{})
 		for _, limit := range []int{1, 100} {
-			assert.ElementsMatch(t, whole, listAll(t, forgetful{db}, ops.Filter{Limit: limit}))
+			assert.ElementsMatch(t, whole, listAll(t, adapter.Of(db), ops.Filter{Limit: limit}))
 		}
 		want, err := ops.Find(t.Context(), db, "a b/1")
 		require.NoError(t, err)
-		found, err := ops.Find(t.Context(), forgetful{db}, "a b/1")
+		found, err := ops.Find(t.Context(), adapter.Of(db), "a b/1")
 		require.NoError(t, err)
 		assert.Equal(t, want, found)
-		story, err := ops.Show(t.Context(), forgetful{db}, whole[0].Subject, ops.ShowOptions{})
+		story, err := ops.Show(t.Context(), adapter.Of(db), whole[0].Subject, ops.ShowOptions{})
 		require.NoError(t, err)
 		assert.Equal(t, show(t, db, whole[0].Subject), story)
 
-		assert.Len(t, listAll(t, oneTenant{db}, ops.Filter{Kind: "job"}), 1)
+		assert.Len(t, listAll(t, oneTenant{store.Wrap(db)}, ops.Filter{Kind: "job"}), 1)
 	})
 }
 

@@ -1,10 +1,12 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
@@ -68,7 +70,7 @@ func check(ctx context.Context, db store.Backend) error {
 	if db == nil {
 		return &countersign.MalformedError{Field: "store", Reason: "is nil"}
 	}
-	return store.CheckContext(ctx)
+	return cmp.Or(port.CheckWrapper(db), store.CheckContext(ctx))
 }
 
 // storeOf lets the private packages return the public errors, which a wrapper of db can then wrap as it likes.

@@ -146,7 +146,7 @@ func TestRunnersOfAProcessAreListedTogether(t *testing.T) {
 		observer, err := eventlog.NewObserver(shop, func(context.Context, eventlog.Delivery) error { return nil }, eventlog.ObserverOptions{Name: "index", Sequence: orders})
 		require.NoError(f, err)
 		stops = append(stops,
-			f.work(struct{ store.Backend }{shop.Store}, home, "bill", "mail"),
+			f.work(struct{ *memory.Store }{shop.Store}, home, "bill", "mail"),
 			f.start(relay.New(f.open("shop"), nowhere, relay.Options{Kinds: []string{"paid"}}).Run), // through a second store
 			f.start(projection.New(shop, "totals", noFacts, projection.Options{}).Run),
 			f.start(observer.Run),

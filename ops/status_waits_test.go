@@ -36,7 +36,7 @@ func TestNotesOfStatusFitTheCauseBehindAWrapper(t *testing.T) {
 	database := countersigntest.Memory(t)
 	db := database.Open()
 	incident.FillWaits(t, db, database.Advance)
-	status, err := ops.Status(t.Context(), struct{ store.Backend }{db})
+	status, err := ops.Status(t.Context(), store.Wrap(db))
 	require.NoError(t, err)
 	notes := map[string]string{}
 	for _, b := range status {

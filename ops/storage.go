@@ -33,7 +33,7 @@ type RecordKind struct {
 	//   - "on_demand": no schedule prunes them, but the command prune or retention.PruneAll has. Keep is that of the last pass.
 	//   - "for_ever": no policy deletes them.
 	//   - "no_pass": the store has no record of any pruning.
-	//   - "unknown": db is a transaction, or a wrapper that hides its store.
+	//   - "unknown": db is a transaction, or is not built on package engine.
 	Retention string        `json:"retention"`
 	Keep      time.Duration `json:"keep_nanoseconds,omitzero"`   // the shortest period, if processes have different policies
 	PrunedAt  time.Time     `json:"pruned_at,omitzero"`          // when the last complete pass has ended

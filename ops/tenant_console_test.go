@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/internal/viewer"
 	"github.com/countersign/countersign/store"
@@ -13,7 +14,7 @@ import (
 
 // consoleOf returns a store as the console of one tenant passes it.
 func consoleOf(db store.Backend, tenant string) store.Backend {
-	return &viewer.Console{Backend: db, Tenant: tenant}
+	return &viewer.Console{Backend: db, Carrier: port.Pass(db), Tenant: tenant}
 }
 
 // A withoutQueues store hides all queues.

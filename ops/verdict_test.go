@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -199,7 +200,7 @@ func TestVerdictOfACutStoryDoesNotSpeakForTheRest(t *testing.T) {
 
 func TestStoreWithoutPrivateReadsHasVerdictsButNoSearchByKey(t *testing.T) {
 	shop := incident.New(t, "")
-	plain := forgetful{shop.DB}
+	plain := adapter.Of(shop.DB)
 	assert.Equal(t, "in_doubt", onlyVerdict(t, plain, "order-4").State)
 	assert.Equal(t, "This store can't be searched for idempotency keys or evidence.", locate(t, plain, shop.DoubtfulKey).Note)
 }

@@ -46,7 +46,7 @@ func TestOverrideIsRefusedBehindAWrapperThatBuildsTheRequestAnew(t *testing.T) {
 	db := detaching{store.Wrap(m.db), func(r occurrence.ConfigureTrigger) occurrence.ConfigureTrigger {
 		return occurrence.ConfigureTrigger{Scope: r.Scope, Trigger: r.Trigger, LiveLeases: r.LiveLeases, Operator: r.Operator, Reason: r.Reason}
 	}}
-	for _, db := range []store.Backend{db, struct{ store.Backend }{db}} {
+	for _, db := range []store.Backend{db, store.Wrap(db)} {
 		_, err := ops.ChangeLimits(t.Context(), db, signedByAnn(ops.LimitsChange{Concurrency: 3}))
 		require.ErrorIs(t, err, countersign.ErrRefused)
 		require.ErrorContains(t, err, "pass on the request")

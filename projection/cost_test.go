@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -46,22 +47,23 @@ func TestNewTxBeginsOneTransactionForEachOwner(t *testing.T) {
 	assert.EqualValues(t, 20, db.transactions.Load())
 }
 
-func TestWrapperSeesEveryCallOfNew(t *testing.T) {
+func TestProjectionBehindAWrapperGetsBatches(t *testing.T) {
 	db := &counted{Store: memory.New()}
-	seed(t, db, "a", 20, 1, "")
+	want := seed(t, db, "a", 20, 1, "")
 	adapted, err := store.Any(db, nil)
 	require.NoError(t, err)
-	require.NoError(t, projection.New(db, "direct", entityOf, silently).CatchUp(t.Context()))
+	require.NoError(t, projection.New(db, "entities", entityOf, silently).CatchUp(t.Context()))
 	require.NoError(t, projection.New(adapted, "adapted", entityOf, silently).CatchUp(t.Context()))
-	assert.EqualValues(t, 40, db.histories.Load())
-	assert.EqualValues(t, 40, db.savedEntries.Load())
+	assert.Zero(t, db.histories.Load())
+	assert.Zero(t, db.savedEntries.Load())
+	assertEntities(t, db, want)
 }
 
 func TestLongHistoryIsSavedAtDoublingPositions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := &counted{Store: memory.New()}
 		want := seed(t, db, "a", 1, 40_000, "")
-		require.NoError(t, projection.New(db, "entities", entityOf, silently).CatchUp(t.Context()))
+		require.NoError(t, projection.New(adapter.Of(db), "entities", entityOf, silently).CatchUp(t.Context()))
 		assertEntities(t, db, want)
 		assert.EqualValues(t, 10_000+20_000+40_000, db.savedEntries.Load())
 	})

@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store"
@@ -281,7 +282,8 @@ func TestPagesSurviveFaultsOfCommits(t *testing.T) {
 // A wrappedTx is a user's wrapper of a transaction, which counts the checkpoints.
 type wrappedTx struct {
 	*memory.Tx
-	saves *int
+	port.Carrier // has no port, like the transaction of an adapter
+	saves        *int
 }
 
 func (tx wrappedTx) SaveCheckpoint(ctx context.Context, req projection.SaveCheckpoint) error {
@@ -303,7 +305,7 @@ func (s *interrupted) InTx(ctx context.Context, body func(context.Context, store
 	}
 	return s.Store.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error {
 		if s.saves != nil {
-			return body(ctx, wrappedTx{tx, s.saves})
+			return body(ctx, wrappedTx{tx, port.Pass(nil), s.saves})
 		}
 		return body(ctx, tx)
 	})
@@ -351,7 +353,7 @@ func TestPageIsCheckedWhenItIsSaved(t *testing.T) {
 	}
 }
 
-func TestWrapperGetsPagesToo(t *testing.T) {
+func TestAdapterGetsPagesToo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := &interrupted{Store: memory.New(), saves: new(int)}
 		want := seed(t, db, "a", 20, 1, "")

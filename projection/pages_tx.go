@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// ownersBehindWrapper is how many owners are read ahead if that happens in a page's transaction.
-	ownersBehindWrapper = 200
+	// ownersOfAdapter is how many owners are read ahead if that happens in a page's transaction.
+	ownersOfAdapter = 200
 
 	// maxPagingTime is after how long pages pause, so that the observer can save its cursor and retry failed owners.
 	maxPagingTime = time.Second
@@ -76,7 +76,7 @@ func NewTxPages[T Tx](
 
 // A txPager is the [pager] of [NewTxPages]. The observer makes one call at a time.
 type txPager struct {
-	batches checkpoints.Store // nil behind a wrapper
+	batches checkpoints.Store // nil for an adapter
 	name    string
 	sizer   *runner.PageSizer // its items are records, and owners without records
 	timeout time.Duration     // of the user's function in a delivery
@@ -87,7 +87,7 @@ type txPager struct {
 
 func (p *txPager) maxOwners() int {
 	if p.batches == nil {
-		return ownersBehindWrapper
+		return ownersOfAdapter
 	}
 	return runner.MaxPageItems
 }
@@ -164,7 +164,7 @@ func (p *txPager) deliver(ctx context.Context, owner string, fence uint64) error
 }
 
 // commitNext applies the next page of the queue in one transaction, and tells the sizer how that went. What the queue
-// has not read yet, it reads in that transaction, so a wrapper sees the same calls as with [NewTx]. It returns the
+// has not read yet, it reads in that transaction, so an adapter sees the same calls as with [NewTx]. It returns the
 // size of the page, also after a failure.
 func (p *txPager) commitNext(
 	ctx context.Context, queue *pageQueue, fence uint64, storeOf func(Tx) checkpoints.Store, timeout time.Duration,

@@ -16,7 +16,7 @@ type ownerProgress struct {
 	records []durable.Record // all after the checkpoint, or nil if they were not read yet
 }
 
-// readOwner is [Store.ReadProgress], except that the engine can bring the owner's new record along. A user's wrapper
+// readOwner is [Store.ReadProgress], except that the engine can bring the owner's new record along. An adapter
 // gets the public calls. The checkpoint can lack its entries unless withEntries is set.
 func readOwner(ctx context.Context, s Store, req ReadProgress, withEntries bool) (ownerProgress, error) {
 	if batches := batchesOf(s); batches != nil {

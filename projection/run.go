@@ -5,12 +5,14 @@ import (
 	"sync/atomic"
 
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port"
 )
 
 // A fencedLog is the store as the projection's observer sees it. It notes the fence of each claim, under which the handlers save
 // their checkpoints. So a runner that has lost its lease, or whose projection was dropped, applies no record a second time.
 type fencedLog struct {
 	eventlog.ObserverLog
+	port.Carrier
 	fence *atomic.Uint64
 }
 

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
@@ -273,7 +274,7 @@ func TestOwnersWithoutRoomAreNotClaimed(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			db := memory.New()
 			commitOwners(t, db, "order", "hook", 200)
-			counter := &claimCounter{Store: db, ignoresLimits: ignoresLimits}
+			counter := &claimCounter{Store: adapter.Of(db), ignoresLimits: ignoresLimits}
 			o := &outage{hangs: 1}
 			o.start(t, counter, relay.Options{Concurrency: places})
 			time.Sleep(3*relay.DefaultTimeout - time.Second)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -41,7 +42,7 @@ func TestRelayThatHoldsManyBytesAsksForSmallClaims(t *testing.T) {
 		for n := range keys * perKey {
 			require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "documents", Key: fmt.Sprint(n % keys), Payload: make([]byte, mib)}))
 		}
-		claims := &weighedClaims{Store: db}
+		claims := &weighedClaims{Store: adapter.Of(db)}
 		var begun, documents, prices atomic.Int64
 		receiverIsBack := make(chan struct{})
 		r := relay.New(claims, relay.PublisherFunc(func(_ context.Context, p relay.Publication) error {

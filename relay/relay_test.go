@@ -13,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -308,7 +309,7 @@ func TestRelayRecordsWhatItHasPublished(t *testing.T) {
 		db := memory.New()
 		commit(t, db, "a", 0, durable.Intent{ID: "1"})
 		var published receiver
-		failing := &failsOnce{Store: db}
+		failing := &failsOnce{Store: adapter.Of(db)}
 		run(t, relay.New(failing, relay.PublisherFunc(func(ctx context.Context, p relay.Publication) error {
 			time.Sleep(40 * time.Second) // longer than the first lease
 			return published.Publish(ctx, p)

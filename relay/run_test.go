@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -32,7 +33,7 @@ func TestBacklogIsClaimedInLargeBatches(t *testing.T) {
 		const messages = 1_000
 		db := memory.New()
 		sendOfKind(t, db, "mail", messages)
-		claims := &fruitfulClaims{Store: db}
+		claims := &fruitfulClaims{Store: adapter.Of(db)}
 		var begun, published atomic.Int64
 		r := relay.New(claims, relay.PublisherFunc(func(context.Context, relay.Publication) error {
 			time.Sleep(time.Duration(1+begun.Add(1)%100) * 5 * time.Microsecond)

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -25,7 +26,7 @@ func TestClaimsWaitForReceipts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()
 		commitOwners(t, db, "order", "mail", backlog)
-		counter := &claimCounter{Store: slowReceipts{db}}
+		counter := &claimCounter{Store: slowReceipts{adapter.Of(db)}}
 		o := &outage{}
 		o.start(t, counter, relay.Options{Concurrency: relay.DefaultConcurrency})
 		time.Sleep(time.Second)

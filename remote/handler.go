@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/remote/internal/server"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -70,6 +71,9 @@ func NewHandler(db Store, o Options) (path string, h *Handler, err error) {
 		return "", nil, &countersign.MalformedError{Field: "Options.Authenticate", Reason: "is nil: set it, for example to the result of remote.Tokens"}
 	case o.MaxStreams < 0:
 		return "", nil, &countersign.MalformedError{Field: "Options.MaxStreams", Reason: "is negative"}
+	}
+	if err := port.CheckWrapper(db); err != nil {
+		return "", nil, err
 	}
 	authenticate := func(r *http.Request) (server.Caller, error) {
 		caller, err := o.Authenticate(r)

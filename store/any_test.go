@@ -32,7 +32,7 @@ func TestDatabaseHandsOutTheBackendAndItsTransaction(t *testing.T) {
 	require.NoError(t, err)
 	assert.Same(t, backend, db.Unwrap())
 	assert.Equal(t, store.CapabilitiesOf(backend), store.CapabilitiesOf(db))
-	assert.True(t, port.IsUnwrapped(db), "it needs no probes")
+	assert.True(t, port.IsUnwrapped(db))
 	require.NoError(t, db.InTx(t.Context(), func(_ context.Context, tx store.Tx) error {
 		assert.IsType(t, &memory.Tx{}, tx)
 		return nil

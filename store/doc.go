@@ -30,6 +30,7 @@
 //   - [occurrence.Eraser]: EraseOccurrence
 //   - [occurrence.KeyFinder]: FindUniqueKey
 //   - [occurrence.Waker]: WakeOccurrence
+//   - [occurrence.FlowController]: SignalFlow, CancelFlow
 //   - [occurrence.LimitConfigurer]: ConfigureLimitKey
 //   - [durable.Store]: CreateOwner, LoadOwner, CommitOwner, AdvanceFence, RecordReceipt,
 //     ReadHistory, ReadPending
@@ -37,6 +38,7 @@
 //   - [durable.Operations]: CloseOwner, EraseOwner, ReadClosing, ListMessages
 //   - [relay.Store]: ClaimEffects, SettleEffects
 //   - [relay.Sender]: SendMessages
+//   - [relay.Waker]: WakeEffect
 //   - [relay.Operations]: ReadBacklog, ListEffects, ListParked, RetryParked, SkipParked
 //   - [projection.Store]: ReadProgress, SaveCheckpoint, DropProjection, ReadLatest
 //   - [eventlog.Store]: RegisterEventTypes, RegisterConstraints, ReadDefinitions, AppendEvents,

@@ -11,10 +11,16 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
@@ -109,7 +115,7 @@ func useEverything(t *testing.T, wrap func(*memory.Store) handle) []string {
 	ctx := t.Context()
 
 	_, err := once.Do(ctx, db, once.Message{Handler: "h", ID: "outer"}, func(ctx context.Context, tx *kv.Tx) (string, error) {
-		inner, err := once.In(ctx, struct{ once.Tx }{tx}, once.Message{Handler: "h", ID: "inner"}, func(context.Context) (string, error) { return "ok", nil })
+		inner, err := once.In(ctx, struct{ *kv.Tx }{tx}, once.Message{Handler: "h", ID: "inner"}, func(context.Context) (string, error) { return "ok", nil })
 		return inner.Answer, err
 	})
 	require.NoError(t, err)
@@ -120,7 +126,7 @@ func useEverything(t *testing.T, wrap func(*memory.Store) handle) []string {
 	hourly := occurrence.Schedule{ID: "hourly", Trigger: "job", Cron: "@hourly", Payload: []byte("2")}
 	require.NoError(t, db.SetSchedule(ctx, occurrence.SetSchedule{Schedule: hourly}))
 	time.Sleep(time.Hour)
-	worker := occurrence.NewWorker(struct{ occurrence.Queue }{db}, countersign.Scope{}, occurrence.WorkerOptions{})
+	worker := occurrence.NewWorker(db, countersign.Scope{}, occurrence.WorkerOptions{})
 	var payloads []int
 	job.Handle(worker, func(_ context.Context, n int, _ occurrence.Claimed) error {
 		payloads = append(payloads, n)
@@ -155,7 +161,7 @@ func TestWrappersKeepTheFeaturesAndTheirTelemetry(t *testing.T) {
 		want := useEverything(t, func(db *memory.Store) handle { return db })
 		assert.Subset(t, want, []string{countersign.HandleMessage, countersign.HandleJob, countersign.HandleCommand, countersign.PublishEffect})
 		assert.Equal(t, want, useEverything(t, func(db *memory.Store) handle { return documentedHandle{store.Wrap(db), db} }))
-		assert.Equal(t, want, useEverything(t, func(db *memory.Store) handle { return struct{ handle }{db} }))
+		assert.Equal(t, want, useEverything(t, func(db *memory.Store) handle { return struct{ *memory.Store }{db} }))
 	})
 }
 
@@ -187,65 +193,67 @@ func TestWrapperSeesRealCallsOnly(t *testing.T) {
 	require.ErrorIs(t, err, assert.AnError, "an outer wrapper does not lead past an inner one")
 }
 
-// A router leads the calls for jobs to a store that it looks up.
-type router struct {
-	*memory.Store
-	stores *sync.Map
-}
+// A flowGuard refuses the writes to flows.
+type flowGuard struct{ store.Wrapper }
 
-func (r router) ofJobs() store.Backend {
-	found, _ := r.stores.Load("jobs")
-	db, _ := found.(store.Backend)
-	return db
+func (flowGuard) SignalFlow(context.Context, occurrence.SignalFlow) (bool, error) {
+	return false, assert.AnError
 }
+func (flowGuard) CancelFlow(context.Context, occurrence.CancelFlow) error { return assert.AnError }
 
-func (r router) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
-	return r.ofJobs().ListQueues(ctx)
-}
-
-func (r router) FindOccurrences(ctx context.Context, req occurrence.FindOccurrences) ([]occurrence.ReadOccurrence, error) {
-	return r.ofJobs().FindOccurrences(ctx, req)
-}
-
-func TestOperatorsReadTheStoreThatTheCallsComeTo(t *testing.T) {
-	withJob := memory.New()
-	_, err := occurrence.Define[int]("job", occurrence.JobOptions{}).Record(t.Context(), withJob, 1, nil)
+func TestGuardSeesSignalsAndCancellations(t *testing.T) {
+	ctx := t.Context()
+	db := flowGuard{store.Wrap(memory.New())}
+	order := flow.Define[int, int]("order", flow.Options{})
+	ref, err := order.Start(ctx, db, 1, nil)
 	require.NoError(t, err)
-	routed := router{memory.New(), &sync.Map{}}
-	routed.stores.Store("jobs", withJob)
-	assigned := store.Wrap(memory.New())
-	assigned.Backend = withJob
-	for _, db := range []store.Backend{routed, &routed, store.Wrap(routed), assigned} {
-		page, err := ops.List(t.Context(), db, ops.Filter{State: occurrence.Waiting})
-		require.NoError(t, err)
-		assert.Len(t, page.Items, 1, "%T", db)
+	require.ErrorIs(t, flow.NewSignal[int]("paid").Send(ctx, db, ref, 1), assert.AnError)
+	require.ErrorIs(t, ref.Cancel(ctx, db, "why"), assert.AnError)
+
+	job := countersign.NewSubject(countersign.JobSubject, occurrence.ID(countersign.DefaultScope(), order.Trigger(), ref.ID()))
+	for _, d := range []ops.Decision{{Action: ops.Undo}, {Action: ops.Signal, Signal: "paid", Value: "1"}} {
+		d.Subject, d.Operator, d.Reason = job, "ann", "why"
+		_, err = ops.Do(ctx, db, d)
+		require.ErrorIs(t, err, assert.AnError, d.Action)
 	}
 }
 
-// An auditing wrapper makes requests of its own, with the context of a call.
-type auditing struct {
-	store.Backend
-	log  *memory.Store
-	runs *int
-}
+// A privateWrapper embeds an interface whose name is not exported.
+type privateWrapper struct{ handle }
 
-func (a auditing) FindOccurrences(ctx context.Context, req occurrence.FindOccurrences) ([]occurrence.ReadOccurrence, error) {
-	_, doErr := once.Do(ctx, a.log, once.Message{Handler: "audit", ID: "search"}, func(context.Context, *memory.Tx) (int, error) {
-		*a.runs++
-		return 0, nil
-	})
-	_, listErr := a.log.ListQueues(ctx)
-	found, err := a.Backend.FindOccurrences(ctx, req)
-	return found, errors.Join(doErr, listErr, err)
-}
-
-func TestProbeLeavesTheRequestsOfAWrapperAlone(t *testing.T) {
-	db := auditing{memory.New(), memory.New(), new(int)}
-	for range 2 {
-		_, err := ops.Scan(t.Context(), db, "id")
-		require.NoError(t, err)
+func TestWrapperThatWouldLoseFeaturesIsRefusedAtTheStart(t *testing.T) {
+	ctx := t.Context()
+	backend := memory.New()
+	for _, db := range []store.Backend{
+		plain{backend}, &plain{store.Wrap(backend)}, privateWrapper{backend}, store.Wrap(plain{backend}), store.Wrapper{Backend: backend},
+	} {
+		worker := occurrence.NewWorker(db, countersign.Scope{}, occurrence.WorkerOptions{})
+		occurrence.Define[int]("job", occurrence.JobOptions{}).Handle(worker, func(context.Context, int, occurrence.Claimed) error { return nil })
+		publisher := relay.PublisherFunc(func(context.Context, relay.Publication) error { return nil })
+		facts := func(string, durable.Record) (*proof.Fact, error) { return nil, nil }
+		_, ofRunDue := worker.RunDue(ctx)
+		_, ofGate := ack.NewGate(db, ack.Contract{}, ack.Options{})
+		_, ofObserver := eventlog.NewObserver(db, func(context.Context, eventlog.Delivery) error { return nil }, eventlog.ObserverOptions{})
+		_, ofStatus := ops.Status(ctx, db)
+		for name, err := range map[string]error{
+			"worker": worker.Run(ctx), "RunDue": ofRunDue, "gate": ofGate, "observer": ofObserver, "status": ofStatus,
+			"relay":      relay.New(db, publisher, relay.Options{}).Run(ctx),
+			"projection": projection.New(db, "p", facts, projection.Options{}).Run(ctx),
+		} {
+			require.ErrorIs(t, err, countersign.ErrMalformed, "%s on a %T", name, db)
+			assert.ErrorContains(t, err, "let it embed store.Wrapper", "%s on a %T", name, db)
+		}
 	}
-	assert.Equal(t, 1, *db.runs)
+}
+
+func TestHandlersAreRefusedOnlyIfAWrapperHidesTelemetry(t *testing.T) {
+	do := func(db *memory.Store) error {
+		handle := func(context.Context, *kv.Tx) (int, error) { return 1, nil }
+		_, err := once.Do(t.Context(), struct{ once.Database[*kv.Tx] }{db}, once.Message{Handler: "h", ID: "1"}, handle)
+		return err
+	}
+	require.NoError(t, do(memory.New()))
+	require.ErrorContains(t, do(memory.OpenWith(memory.NewMedium(), &memory.Options{Telemetry: &recorder{}})), "hides its telemetry")
 }
 
 func TestCapabilitiesOfAWrapperAreThoseOfItsBackend(t *testing.T) {
@@ -265,5 +273,6 @@ func TestWrappersOfNothingAreRefused(t *testing.T) {
 		_, err := store.Wrap(db).Prune(t.Context(), retention.Policy{})
 		require.ErrorIs(t, err, errors.ErrUnsupported)
 		assert.Nil(t, store.Wrap(db).Telemetry())
+		assert.NoError(t, port.CheckWrapper(db))
 	}
 }

@@ -79,9 +79,9 @@
 // The group "limits" has no model, because a store can choose among the jobs that may start. It keeps its own count of running jobs
 // and of starts, and checks that no claim exceeds a named limit, or returns nothing while a job could start.
 //
-// The group "flows" runs package flow, whose requests have no public methods. It needs a backend that
-// is built on package engine. A wrapper around that, or around its transactions, must pass the context
-// of ReadOccurrence on. The cases of races stop a run between two steps, and try each order in which
+// The group "flows" runs package flow, whose histories have no public methods. It needs a backend that
+// is built on package engine. A wrapper around that, or around its transactions, must embed
+// store.Wrapper. The cases of races stop a run between two steps, and try each order in which
 // it and a signal or a cancellation can reach the database.
 //
 // Cases that leave something to chance have fixed counts: see [Harness.Rounds]. They log what they

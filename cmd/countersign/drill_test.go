@@ -86,7 +86,7 @@ func newBadNight[T interface {
 
 func (n *badNight) work(t *testing.T) {
 	t.Helper()
-	w := occurrence.NewWorker(n, countersign.DefaultScope(), occurrence.WorkerOptions{})
+	w := occurrence.NewWorker(n.backend, countersign.DefaultScope(), occurrence.WorkerOptions{})
 	occurrence.Handle(w, "send-invoice", func(context.Context, string, occurrence.Claimed) error { return n.mailer })
 	_, err := w.RunDue(t.Context())
 	require.NoError(t, err)

@@ -8,7 +8,7 @@ import (
 )
 
 // NoteJobsForEver records that a server has started which prunes nothing on purpose, so that operators are not warned of the end of
-// an earlier policy for jobs. It does nothing if a wrapper hides the store.
+// an earlier policy for jobs. It does nothing if the store is not built on the engine.
 func NoteJobsForEver(ctx context.Context, db any) error {
 	noter, canNote := port.Of(db).(inspect.ForEverNoter)
 	if !canNote {

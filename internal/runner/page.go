@@ -63,7 +63,7 @@ type PageSizer struct {
 func NewPageSizer(db any, deliveryTimeout time.Duration, logger *slog.Logger) *PageSizer {
 	s := &PageSizer{limit: SmallPageItems, ceiling: MaxPageItems, timeout: time.Second, logger: logger}
 	switch engine, isKnown := port.Of(db).(interface{ IsRemote() bool }); {
-	case !isKnown: // a wrapper hides the store, so the target must be tolerable for both kinds
+	case !isKnown: // it is an adapter, so the target must be tolerable for both kinds
 		s.target = 50 * time.Millisecond
 	case engine.IsRemote(): // a page locks only its own rows, and MongoDB allows a transaction a minute
 		s.target, s.timeout = 500*time.Millisecond, 5*time.Second

@@ -31,7 +31,7 @@ import (
 )
 
 // An erasingStore has an unfinished erasure, as MongoDB can.
-type erasingStore struct{ store.Backend }
+type erasingStore struct{ store.Wrapper }
 
 func (erasingStore) ListErasures(context.Context) ([]retention.Erasure, error) {
 	return []retention.Erasure{{Owner: "ann", Since: time.Now()}}, nil
@@ -53,7 +53,7 @@ func neglectedStore(t *testing.T) observe.Store {
 	require.NoError(t, err)
 	incident.InsertRows(t, db.Store, 0, incident.Row{})
 	incident.RunRetention(t, db, retention.Policy{Answers: 1000 * time.Hour})
-	return erasingStore{db}
+	return erasingStore{store.Wrap(db)}
 }
 
 // scraped returns a registry with all metrics.

@@ -24,7 +24,7 @@ func newStorageGauges(count func(name, unit, description string) metric.Int64Obs
 }
 
 func (g storageGauges) observe(o metric.Observer, s ops.Storage) {
-	if s.Kinds[0].Retention == "unknown" { // a wrapper hides the store
+	if s.Kinds[0].Retention == "unknown" { // it is an adapter
 		return
 	}
 	for _, k := range s.Kinds {

@@ -46,7 +46,7 @@ func importAll(ctx context.Context, c *call) (_ bool, err error) {
 		return false, err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
-	target, err := c.engineToFill(ctx, db)
+	target, err := c.engineToFill(db)
 	if err != nil {
 		return false, err
 	}

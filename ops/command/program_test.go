@@ -13,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/command"
 	"github.com/countersign/countersign/store"
@@ -259,11 +260,10 @@ func TestEncryptedStoreNeedsNoKeys(t *testing.T) {
 // A narrowWrapper has only the methods that it must have.
 type narrowWrapper struct{ command.Backend }
 
-// A foreignBackend stands for one that is not built on the engine: the engine behind it never sees the caller's context.
-type foreignBackend struct{ command.Backend }
-
-func (f foreignBackend) FindOccurrences(_ context.Context, req occurrence.FindOccurrences) ([]occurrence.ReadOccurrence, error) {
-	return f.Backend.FindOccurrences(context.Background(), req)
+// A foreignBackend stands for one that is not built on the engine.
+type foreignBackend struct {
+	command.Backend
+	port.Carrier
 }
 
 func TestBackendIsToldWhatItLacks(t *testing.T) {
@@ -279,12 +279,11 @@ func TestBackendIsToldWhatItLacks(t *testing.T) {
 	assert.Contains(t, s.run(2, "import "+copyDSN), "would bypass the wrapper store.Wrapper")
 
 	s.wrap = func(h *handle) command.Backend { return narrowWrapper{h} }
-	s.run(0, "verify")
-	for _, line := range []string{"prune", dryRun, "confirm-keys -reason r -keys " + copyDSN} {
+	for _, line := range []string{"verify", "list", "prune", dryRun, "confirm-keys -reason r -keys " + copyDSN} {
 		assert.Contains(t, s.run(2, line), "let it embed store.Wrapper", line)
 	}
 
-	s.wrap = func(h *handle) command.Backend { return foreignBackend{h} }
+	s.wrap = func(h *handle) command.Backend { return foreignBackend{h, port.Pass(nil)} }
 	assert.Contains(t, s.run(1, "status"), "1 needs attention")
 	assert.Contains(t, s.run(0, "list"), job)
 	for _, line := range []string{"verify", "export", "import " + copyDSN} {

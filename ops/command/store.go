@@ -15,7 +15,7 @@ import (
 )
 
 func verify(ctx context.Context, c *call) (found bool, err error) {
-	s, err := c.engineOf(ctx, c.db)
+	s, err := c.engineOf(c.db)
 	if err != nil {
 		return false, err
 	}
@@ -39,7 +39,7 @@ func verify(ctx context.Context, c *call) (found bool, err error) {
 }
 
 func export(ctx context.Context, c *call) (bool, error) {
-	s, err := c.engineOf(ctx, c.db)
+	s, err := c.engineOf(c.db)
 	if err != nil {
 		return false, err
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 func TestPagesRecommendTheCommandOfTheBackend(t *testing.T) {
-	db := awayStore{memory.New(), func(context.Context) error { return &store.SchemaVersionError{Found: 1, Known: 2} }}
+	db := awayStore{store.Wrap(memory.New()), func(context.Context) error { return &store.SchemaVersionError{Found: 1, Known: 2} }}
 	ann := newClient(t, db, "ann")
 	assert.Contains(t, ann.get("").text(), "Run countersign migrate")
 	ann.handler = newConsole(t, db, console.Options{Command: "shopctl"})

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
@@ -53,7 +54,10 @@ func TestCardOffersNoRunIfTheStoreCannotEndADelay(t *testing.T) {
 	n := newNight(t, occurrence.JobOptions{Backoff: inAnHour})
 	n.record("order", 60, "down", occurrence.RecordOptions{})
 	n.work()
-	overview := newClient(t, struct{ store.Backend }{n.db}, "ann").get("")
+	overview := newClient(t, struct {
+		store.Backend
+		port.Carrier
+	}{n.db, port.Pass(n.db)}, "ann").get("")
 	assert.Contains(t, cardsOf(overview), "60 jobs are failing")
 	assert.NotContains(t, overview.main(), "action=run")
 }

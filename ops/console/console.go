@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/logging"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/ops/internal/viewer"
 	"github.com/countersign/countersign/store"
 )
@@ -100,6 +101,9 @@ func New(db store.Backend, o Options) (http.Handler, error) {
 		return nil, &countersign.MalformedError{Field: "Options.MaxAge", Reason: "is negative"}
 	case o.Timeout < 0:
 		return nil, &countersign.MalformedError{Field: "Options.Timeout", Reason: "is negative"}
+	}
+	if err := port.CheckWrapper(db); err != nil {
+		return nil, err
 	}
 	o.MaxAge = cmp.Or(o.MaxAge, defaultMaxAge)
 	o.Timeout = cmp.Or(o.Timeout, defaultTimeout)

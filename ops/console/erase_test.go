@@ -195,14 +195,14 @@ func TestErasureTakesOddIDs(t *testing.T) {
 }
 
 // A timingOutStore answers no search.
-type timingOutStore struct{ store.Backend }
+type timingOutStore struct{ store.Wrapper }
 
 func (timingOutStore) FindEvidence(context.Context, []string) ([]ack.Record, error) {
 	return nil, fmt.Errorf("read: %w", context.DeadlineExceeded)
 }
 
 func TestScanThatTakesTooLongLeadsToTheCommand(t *testing.T) {
-	p := clientOf(t, timingOutStore{memory.New()}, eraser).get(eraseLink + "&scan=yes")
+	p := clientOf(t, timingOutStore{store.Wrap(memory.New())}, eraser).get(eraseLink + "&scan=yes")
 	assert.Equal(t, http.StatusServiceUnavailable, p.status)
 	assert.Contains(t, p.text(), "countersign erase -dry-run -id 'customer-7'")
 }

@@ -42,7 +42,7 @@ func TestSectionAppearsWithItsFirstRecord(t *testing.T) {
 }
 
 func TestMenuHidesNothingWhileTheDatabaseIsAway(t *testing.T) {
-	db := awayStore{memory.New(), func(context.Context) error { return errors.New("connection refused") }}
+	db := awayStore{store.Wrap(memory.New()), func(context.Context) error { return errors.New("connection refused") }}
 	assert.Equal(t, wholeMenu, newClient(t, db, "ann").get("").menu())
 }
 

@@ -54,7 +54,7 @@ func TestBadLinksGetAHelpfulPage(t *testing.T) {
 
 // awayStore fails in the first read of the pages about jobs.
 type awayStore struct {
-	store.Backend
+	store.Wrapper
 	fail func(context.Context) error
 }
 
@@ -64,7 +64,7 @@ func (s awayStore) ListQueues(ctx context.Context) ([]countersign.Scope, error) 
 
 func TestErrorOfTheDatabaseIsOnlyLogged(t *testing.T) {
 	var log strings.Builder
-	db := awayStore{memory.New(), func(context.Context) error { return errors.New("dial postgres://shop:hunter2@db") }}
+	db := awayStore{store.Wrap(memory.New()), func(context.Context) error { return errors.New("dial postgres://shop:hunter2@db") }}
 	ann := newClient(t, db, "ann")
 	ann.handler = newConsole(t, db, console.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	p := ann.get("")
@@ -76,7 +76,7 @@ func TestErrorOfTheDatabaseIsOnlyLogged(t *testing.T) {
 
 func TestSilentDatabaseCostsThreeSeconds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := awayStore{memory.New(), func(ctx context.Context) error {
+		db := awayStore{store.Wrap(memory.New()), func(ctx context.Context) error {
 			<-ctx.Done()
 			return ctx.Err()
 		}}

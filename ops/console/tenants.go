@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/ops/internal/viewer"
 	"github.com/countersign/countersign/store"
 )
@@ -27,7 +28,7 @@ var (
 
 // shownTo returns the store as a request may see it. If the request has no tenant but needs one, it is answered.
 func (h *handler) shownTo(w http.ResponseWriter, r *http.Request) (*viewer.Console, bool) {
-	shown := &viewer.Console{Backend: h.db}
+	shown := &viewer.Console{Backend: h.db, Carrier: port.Pass(h.db)}
 	if h.options.Tenant == nil {
 		return shown, true
 	}

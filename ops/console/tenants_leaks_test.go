@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/internal/viewer"
@@ -32,7 +33,8 @@ func TestTimelineStopsAtAHiddenCause(t *testing.T) {
 }
 
 func TestTenantWithoutRecordsCountsNothing(t *testing.T) {
-	db := &viewer.Console{Backend: newMarket(t).db, Tenant: "newcomer", ShowsOwner: func(string) bool { return false }}
+	whole := newMarket(t).db
+	db := &viewer.Console{Backend: whole, Carrier: port.Pass(whole), Tenant: "newcomer", ShowsOwner: func(string) bool { return false }}
 	for _, kind := range []string{"", "job", "effect", "partition", "delivery", "schedule", "trigger", "owner"} {
 		counts, err := ops.Count(t.Context(), db, ops.Filter{Kind: kind})
 		require.NoError(t, err)
@@ -46,7 +48,8 @@ func TestTenantWithoutRecordsCountsNothing(t *testing.T) {
 }
 
 func TestOverviewCountsTheTenantsPartOfSharedPlaces(t *testing.T) {
-	db := &viewer.Console{Backend: newMarket(t).db, Tenant: hiddenTenant, ShowsOwner: func(owner string) bool { return owner == "zork-private-owner" }}
+	whole := newMarket(t).db
+	db := &viewer.Console{Backend: whole, Carrier: port.Pass(whole), Tenant: hiddenTenant, ShowsOwner: func(owner string) bool { return owner == "zork-private-owner" }}
 	overview, err := ops.ReadOverview(t.Context(), db)
 	require.NoError(t, err)
 	got := map[string]string{}
@@ -72,7 +75,7 @@ func TestCursorNamesNoHiddenRecord(t *testing.T) {
 	seen := map[countersign.Subject]bool{}
 	var cursors []string
 	for f := (ops.Filter{Kind: countersign.EffectSubject, State: "pending", Limit: 5}); ; {
-		page, err := ops.List(t.Context(), &viewer.Console{Backend: db, Tenant: shownTenant}, f)
+		page, err := ops.List(t.Context(), &viewer.Console{Backend: db, Carrier: port.Pass(db), Tenant: shownTenant}, f)
 		require.NoError(t, err)
 		for _, i := range page.Items {
 			assert.Equal(t, shownTenant, i.Tenant)

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -88,7 +89,7 @@ func (s *shelf) grow(events int) {
 		require.NoError(s, err)
 		s.position = res.Through
 	}
-	wrapped := struct{ projection.Backend }{s.db} // as users have it: only the methods of the interface pass
+	wrapped := adapter.Of(s.db) // so that each call is a public one
 	require.NoError(s, projection.New(wrapped, "stock", shelfFacts, projection.Options{}).CatchUp(s.Context()))
 }
 

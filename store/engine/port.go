@@ -156,10 +156,6 @@ func (o *operations) EraseOutboxMessage(ctx context.Context, owner, id string, a
 	return outbox.EraseMessage(ctx, o.db, owner, id, act)
 }
 
-func (o *operations) EndEffectDelay(ctx context.Context, owner, id string, act audit.Act) (inspect.DelayResult, error) {
-	return outbox.EndDelay(ctx, o.relays, owner, id, act)
-}
-
 func (o *operations) ChangeNamedLimit(ctx context.Context, req inspect.ChangeNamedLimit) (found bool, err error) {
 	return jobs.ChangeNamedLimit(ctx, o.queues, req)
 }

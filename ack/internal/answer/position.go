@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/countersign/countersign/ack/internal/keys"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/once"
 )
 
@@ -35,7 +34,7 @@ func (t *Tx[T]) isRecordOf(ctx context.Context, r once.Record, key once.Key) (bo
 	if r.PublishedAt.IsZero() || r.PublishedAt.Equal(key.PublishedAt) {
 		return true, nil
 	}
-	answers, ok := port.As[once.Answers](t.Inner)
+	answers, ok := any(t.Inner).(once.Answers)
 	if !ok || r.BodySum != key.BodySum || r.PublishedAt.Before(key.PublishedAt) {
 		return false, nil
 	}

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/runner"
@@ -33,7 +32,7 @@ func NewFailureLog(s Store, handler string, every time.Duration, log *slog.Logge
 // Count records a failed attempt, and returns how many the message has had in all processes. That is 0 if it has an answer by now.
 // id is the key that the handler got, and reason must be redacted and fit the store.
 func (f *FailureLog) Count(ctx context.Context, id, reason string) (attempts int, err error) {
-	err = f.store(ctx, f.keyOf(id), func(ctx context.Context, s deadletter.Store) (err error) {
+	err = f.store(ctx, func(ctx context.Context, s deadletter.Store) (err error) {
 		attempts, err = s.CountFailure(ctx, deadletter.Message{Handler: f.handler, ID: id}, reason)
 		return err
 	})
@@ -71,7 +70,7 @@ func (f *FailureLog) Forget(ctx context.Context, id string, payload deadletter.S
 	if countersign.CheckIdentity("id", id) != nil { // then no handler has run
 		return nil
 	}
-	err := f.store(ctx, f.keyOf(id), func(ctx context.Context, s deadletter.Store) error {
+	err := f.store(ctx, func(ctx context.Context, s deadletter.Store) error {
 		return s.ForgetFailure(ctx, deadletter.Message{Handler: f.handler, ID: id}, payload)
 	})
 	if port.IsHidden(err) { // then nothing was counted
@@ -79,9 +78,6 @@ func (f *FailureLog) Forget(ctx context.Context, id string, payload deadletter.S
 	}
 	return err
 }
-
-// keyOf returns a key of the ledger for a message.
-func (f *FailureLog) keyOf(id string) string { return keys.Identity(f.handler + ":" + id) }
 
 // KeepSweeping deletes the counts and the provisional letters of handled messages until ctx ends. It begins with a failure in this
 // process, and rests when nothing is left.
@@ -125,7 +121,7 @@ func (f *FailureLog) sweepPages(ctx context.Context, name string, sweepPage page
 	for {
 		var some int
 		var next string
-		err := f.store(ctx, f.keyOf(""), func(ctx context.Context, s deadletter.Store) (err error) {
+		err := f.store(ctx, func(ctx context.Context, s deadletter.Store) (err error) {
 			some, next, err = sweepPage(s, ctx, page)
 			return err
 		})

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
@@ -32,7 +31,8 @@ type Replayer struct {
 	IsGate  bool
 	Logger  *slog.Logger
 
-	// BeginsLate delays the first look. It is for a store behind a user's wrapper, which then sees no call of a short-lived consumer.
+	// BeginsLate delays the first look. It is for a store that is reached through a user's InTx, which then sees no
+	// call of a short-lived consumer.
 	BeginsLate bool
 
 	// Handle tries a letter once. After an error the result is open, and the letter is tried again.
@@ -62,9 +62,8 @@ func (r *Replayer) Run(ctx, handling context.Context) {
 
 // replayOrWait replays one letter, or waits until there may be one.
 func (r *Replayer) replayOrWait(ctx, handling context.Context) error {
-	anyKey := keys.Identity(r.Handler + ":")
 	if r.reached == nil {
-		return r.Store(ctx, anyKey, func(_ context.Context, s deadletter.Store) error {
+		return r.Store(ctx, func(_ context.Context, s deadletter.Store) error {
 			r.reached = s
 			return nil
 		})
@@ -73,7 +72,7 @@ func (r *Replayer) replayOrWait(ctx, handling context.Context) error {
 	defer leave()
 	var taken deadletter.Review
 	var found bool
-	err := r.Store(ctx, anyKey, func(ctx context.Context, s deadletter.Store) (err error) {
+	err := r.Store(ctx, func(ctx context.Context, s deadletter.Store) (err error) {
 		taken, found, err = s.TakeMark(ctx, deadletter.Taker{Handler: r.Handler, ID: r.taker, IsGate: r.IsGate})
 		return err
 	})
@@ -107,7 +106,7 @@ func (r *Replayer) replay(ctx context.Context, taken deadletter.Review) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
 	defer cancel()
-	err := runner.Retry{}.Do(ctx, func(ctx context.Context) error { return r.Store(ctx, taken.Key, settle) })
+	err := runner.Retry{}.Do(ctx, func(ctx context.Context) error { return r.Store(ctx, settle) })
 	if err != nil {
 		log.WarnContext(ctx, "ack: the end of a replay was not stored", "error", err)
 	}
@@ -122,12 +121,12 @@ func (r *Replayer) handleLeased(ctx context.Context, taken deadletter.Review) (d
 	defer stop()
 	renewals.Go(func() {
 		for runner.Sleep(renewing, deadletter.MarkLease/3) == nil { // the next renewal makes up for one that fails
-			_ = r.Store(renewing, taken.Key, func(ctx context.Context, s deadletter.Store) error { return s.RenewMark(ctx, taken.Mark) })
+			_ = r.Store(renewing, func(ctx context.Context, s deadletter.Store) error { return s.RenewMark(ctx, taken.Mark) })
 		}
 	})
 	var content deadletter.Content
 	var found bool
-	err := r.Store(ctx, taken.Key, func(ctx context.Context, s deadletter.Store) (err error) {
+	err := r.Store(ctx, func(ctx context.Context, s deadletter.Store) (err error) {
 		content, found, err = s.ReadLetter(ctx, taken.Head)
 		return err
 	})

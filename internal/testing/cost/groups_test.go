@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -27,15 +28,15 @@ func compareCountsAndGroups(t *testing.T, db *meteredDB) {
 	}
 	count := func() {
 		for _, kind := range []string{"", "job", "effect", "partition", "delivery", "schedule", "trigger"} {
-			require.NoError(t, errorOf(ops.Count(ctx, wrapper{db.newProcess()}, ops.Filter{Kind: kind})))
+			require.NoError(t, errorOf(ops.Count(ctx, wrapper{store.Wrap(db.newProcess())}, ops.Filter{Kind: kind})))
 		}
 	}
 	group := func() {
-		found, err := ops.GroupErrors(ctx, wrapper{db.newProcess()}, ops.Filter{Limit: step / 2})
+		found, err := ops.GroupErrors(ctx, wrapper{store.Wrap(db.newProcess())}, ops.Filter{Limit: step / 2})
 		require.NoError(t, err)
 		assert.True(t, found.IsCut)
 		assert.Equal(t, step/2, found.Read)
-		require.NoError(t, errorOf(ops.List(ctx, wrapper{db.newProcess()}, ops.Filter{Error: "nothing has this", Limit: 2})))
+		require.NoError(t, errorOf(ops.List(ctx, wrapper{store.Wrap(db.newProcess())}, ops.Filter{Error: "nothing has this", Limit: 2})))
 	}
 
 	end(0, occurrence.Completed)

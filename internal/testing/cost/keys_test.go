@@ -88,7 +88,7 @@ func giveKeys(t *testing.T, db store.Backend) givenKeys {
 func TestEachKeyThatAnotherSystemKnowsFindsItsRecord(t *testing.T) {
 	onEachBackend(t, func(t *testing.T, db *meteredDB) {
 		ctx := t.Context()
-		s := wrapper{db.newProcess()}
+		s := wrapper{store.Wrap(db.newProcess())}
 		for key, title := range giveKeys(t, db.newProcess()) {
 			found := search(t, s, strings.ToUpper(key))
 			require.NotEmpty(t, found, "%s of %s", key, title)

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
@@ -15,6 +16,7 @@ import (
 // An overtakenStore has no transactions, and lets a colleague's change come just before each one of its own.
 type overtakenStore struct {
 	store.Backend
+	port.Carrier
 	colleague func()
 }
 
@@ -34,7 +36,7 @@ func TestChangeOfLimitsThatIsOvertakenIsRefusedWithoutTransactions(t *testing.T)
 			change := func(db store.Backend, concurrency int) error {
 				return errorOf(ops.ChangeLimits(t.Context(), db, ops.LimitsChange{Subject: seen[0].Subject, Seen: seen[0].Seen, Concurrency: concurrency, Operator: "ann", Reason: "slow"}))
 			}
-			err = change(overtakenStore{s, func() { require.NoError(t, change(s, 7)) }}, 9)
+			err = change(overtakenStore{s, port.Pass(s), func() { require.NoError(t, change(s, 7)) }}, 9)
 			assert.Equal(t, &ops.ChangedError{Subject: seen[0].Subject}, err)
 			log, err := s.ListActs(t.Context(), audit.ListActs{})
 			require.NoError(t, err)

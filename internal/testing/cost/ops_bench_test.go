@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/require"
@@ -32,7 +33,7 @@ func BenchmarkOperations(b *testing.B) {
 			job := fillCompleted(b, db, s)
 			list := func(f ops.Filter) ops.Page {
 				f.Limit = 50
-				page, err := ops.List(ctx, wrapper{s}, f)
+				page, err := ops.List(ctx, wrapper{store.Wrap(s)}, f)
 				require.NoError(b, err)
 				return page
 			}
@@ -47,9 +48,9 @@ func BenchmarkOperations(b *testing.B) {
 				{"waiting", func() { require.NotEmpty(b, list(ops.Filter{State: occurrence.Waiting}).Items) }},
 				{"newest", func() { require.Len(b, list(newest).Items, 50) }},
 				{"second page", func() { require.Len(b, list(second).Items, 50) }},
-				{"search", func() { require.Len(b, search(b, wrapper{s}, job.IdempotencyID), 1) }},
-				{"prefix", func() { require.Len(b, search(b, wrapper{s}, job.ID[:12]), 1) }},
-				{"story", func() { story(b, wrapper{s}, countersign.NewSubject(countersign.JobSubject, job.ID)) }},
+				{"search", func() { require.Len(b, search(b, wrapper{store.Wrap(s)}, job.IdempotencyID), 1) }},
+				{"prefix", func() { require.Len(b, search(b, wrapper{store.Wrap(s)}, job.ID[:12]), 1) }},
+				{"story", func() { story(b, wrapper{store.Wrap(s)}, countersign.NewSubject(countersign.JobSubject, job.ID)) }},
 			} {
 				b.Run(look.name, func(b *testing.B) {
 					var cost readCost

@@ -95,11 +95,11 @@ func compareFinishedRecords(t *testing.T, db *meteredDB) {
 	before := map[string]readCost{}
 	add(0, 5*step)
 	for name, look := range looks {
-		before[name] = db.costOf(func() { look(wrapper{db.newProcess()}) })
+		before[name] = db.costOf(func() { look(wrapper{store.Wrap(db.newProcess())}) })
 	}
 	add(5*step, 10*step)
 	for name, look := range looks {
-		after := db.costOf(func() { look(wrapper{db.newProcess()}) })
+		after := db.costOf(func() { look(wrapper{store.Wrap(db.newProcess())}) })
 		t.Logf("%s: %+v, then %+v", name, before[name], after)
 		limit := before[name]
 		if name == "acts" { // the keys of one instant are random, so a second page can take more tries
@@ -138,9 +138,9 @@ func TestListsAndStoriesShareTheirReadsAmongTenants(t *testing.T) {
 			settleAll(t, s, countersign.Scope{EventStore: shop.EventStore}, "bad", occurrence.Quarantined)
 		}
 		looks := map[string]func(s engine.Store, tenants int){
-			"search": func(s engine.Store, tenants int) { assert.Len(t, search(t, wrapper{s}, "0"), 5*tenants+1) },
+			"search": func(s engine.Store, tenants int) { assert.Len(t, search(t, wrapper{store.Wrap(s)}, "0"), 5*tenants+1) },
 			"story": func(s engine.Store, tenants int) {
-				told := story(t, wrapper{s}, countersign.NewSubject(countersign.JobSubject, claimed[0].ID))
+				told := story(t, wrapper{store.Wrap(s)}, countersign.NewSubject(countersign.JobSubject, claimed[0].ID))
 				assert.Len(t, slices.DeleteFunc(told.Entries, func(e ops.Entry) bool { return e.What != "receipt" }), tenants)
 			},
 		}
@@ -150,7 +150,7 @@ func TestListsAndStoriesShareTheirReadsAmongTenants(t *testing.T) {
 		} {
 			f.Limit = 1_000
 			looks[fmt.Sprint(f.Kind, f.State)] = func(s engine.Store, tenants int) {
-				page, err := ops.List(ctx, wrapper{s}, f)
+				page, err := ops.List(ctx, wrapper{store.Wrap(s)}, f)
 				require.NoError(t, err)
 				assert.Len(t, page.Items, tenants, "%+v", f)
 			}

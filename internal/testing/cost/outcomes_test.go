@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -35,7 +36,7 @@ func TestOverviewReadsTheLastHourOnceAMinute(t *testing.T) {
 		flows.Cancel(1)
 		flows.Fail(10)
 
-		get := newConsole(t, wrapper{db.newProcess()})
+		get := newConsole(t, wrapper{store.Wrap(db.newProcess())})
 		look := func() int64 {
 			return db.costOf(func() {
 				text := textOf(get("page=overview"))
@@ -58,7 +59,7 @@ func TestAlertsReadFinishedFlowsOnlyForTheirLimit(t *testing.T) {
 		flows := incident.NewRenewals(t, db.newProcess(), db.clock.Advance)
 		db.onlyTable = "occurrences"
 		rowsFor := func(inARow int, want string) int64 {
-			alerts := observe.New(wrapper{db.newProcess()}, observe.Options{Interval: time.Hour}).Handler(observe.Limits{Stuck: true, FailedFlowsInARow: inARow})
+			alerts := observe.New(wrapper{store.Wrap(db.newProcess())}, observe.Options{Interval: time.Hour}).Handler(observe.Limits{Stuck: true, FailedFlowsInARow: inARow})
 			return db.costOf(func() {
 				require.Eventually(t, func() bool {
 					res := httptest.NewRecorder()

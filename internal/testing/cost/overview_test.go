@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/assert"
@@ -50,7 +51,7 @@ func TestOverviewReadsTenantsInBatches(t *testing.T) {
 		}
 		requireFewMoreStatements(t, db, add, map[string]func(s engine.Store, tenants int){
 			"overview": func(s engine.Store, tenants int) {
-				overview, err := ops.ReadOverview(ctx, wrapper{s})
+				overview, err := ops.ReadOverview(ctx, wrapper{store.Wrap(s)})
 				require.NoError(t, err)
 				assert.Len(t, overview.NeedsAttention(0), 4*tenants)
 			},
@@ -80,7 +81,7 @@ func TestSignalsWriteNothing(t *testing.T) {
 	db := openMetered(t, "memory")
 	ctx := t.Context()
 	require.NoError(t, errorOf(neglect.Fill(ctx, db.newProcess(), db.clock.Now(), db.clock.Advance)))
-	reader := wrapper{engine.New(readOnlyDriver{db, t}, engine.Options{})}
+	reader := wrapper{store.Wrap(engine.New(readOnlyDriver{db, t}, engine.Options{}))}
 	require.NoError(t, errorOf(ops.ReadOverview(ctx, reader)))
 	require.NoError(t, errorOf(ops.Status(ctx, reader)))
 	readMonitor(t, reader)

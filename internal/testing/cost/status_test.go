@@ -18,7 +18,7 @@ import (
 )
 
 // A wrapper shows only the methods that users' wrappers have.
-type wrapper struct{ store.Backend }
+type wrapper struct{ store.Wrapper }
 
 // readMonitor returns the first status of a new monitor.
 func readMonitor(t *testing.T, s observe.Store) observe.Status {
@@ -98,7 +98,7 @@ func TestMonitorAndRetentionReadTenantsInBatches(t *testing.T) {
 func monitorAndRetention(t *testing.T) map[string]func(s engine.Store, tenants int) {
 	return map[string]func(s engine.Store, tenants int){
 		"monitor": func(s engine.Store, tenants int) {
-			assert.Len(t, readMonitor(t, wrapper{s}).Jobs, 3*tenants)
+			assert.Len(t, readMonitor(t, wrapper{store.Wrap(s)}).Jobs, 3*tenants)
 		},
 		"retention": func(s engine.Store, _ int) {
 			pruned, err := retention.PruneAll(t.Context(), s, retention.Policy{Jobs: time.Hour}, nil)
@@ -114,7 +114,7 @@ func TestLooksReadNoFinishedJobs(t *testing.T) {
 		registerTriggers(t, s, "t")
 		allowLeases(t, s, shop.Scope(), "t")
 		looks := func() {
-			s := wrapper{db.newProcess()}
+			s := wrapper{store.Wrap(db.newProcess())}
 			assert.Len(t, readMonitor(t, s).Jobs, 1, "its metrics are 0, not missing")
 			require.NoError(t, errorOf(ops.Status(t.Context(), s)))
 			require.NoError(t, errorOf(ops.List(t.Context(), s, ops.Filter{})))

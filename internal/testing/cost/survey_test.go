@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -30,15 +31,15 @@ func TestOperationsReadTenantsInBatches(t *testing.T) {
 		}
 		looks := monitorAndRetention(t)
 		looks["status"] = func(s engine.Store, tenants int) {
-			backlogs, err := ops.Status(ctx, wrapper{s})
+			backlogs, err := ops.Status(ctx, wrapper{store.Wrap(s)})
 			require.NoError(t, err)
 			assert.Len(t, backlogs, 2*tenants)
 		}
 		looks["list"] = func(s engine.Store, _ int) {
-			require.NoError(t, errorOf(ops.List(ctx, wrapper{s}, ops.Filter{})))
+			require.NoError(t, errorOf(ops.List(ctx, wrapper{store.Wrap(s)}, ops.Filter{})))
 		}
 		looks["find"] = func(s engine.Store, _ int) {
-			found, err := ops.Find(ctx, wrapper{s}, occurrence.ID(tenant(1).Scope(), "due", "0"))
+			found, err := ops.Find(ctx, wrapper{store.Wrap(s)}, occurrence.ID(tenant(1).Scope(), "due", "0"))
 			require.NoError(t, err)
 			assert.Len(t, found, 1)
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -73,7 +74,7 @@ func Consume(tb testing.TB, s ack.Source, o ack.Options, handle func(ctx context
 	tb.Cleanup(c.stop)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	running.Go(func() {
-		err := ack.Once(ctx, s, forgetful{c.ledger}, "test", func(_ context.Context, _ forgetful, m ack.Message) (bool, error) {
+		err := ack.Once(ctx, s, forgetful{c.ledger, port.Pass(c.ledger)}, "test", func(_ context.Context, _ forgetful, m ack.Message) (bool, error) {
 			return true, c.handle(ctx, m, handle)
 		}, o)
 		assert.ErrorIs(tb, err, context.Canceled)
@@ -123,7 +124,10 @@ func (c *Consumer) Refusals() map[string]ack.Refusal {
 }
 
 // forgetful is a database and its transaction.
-type forgetful struct{ ack.Ledger }
+type forgetful struct {
+	ack.Ledger
+	port.Carrier
+}
 
 func (f forgetful) InTx(ctx context.Context, body func(context.Context, forgetful) error) error {
 	return body(ctx, f)

@@ -37,7 +37,7 @@ func sendSignal(ctx context.Context, v *record.View, d model.Decision, names []s
 	if err != nil {
 		return err
 	}
-	isDuplicate, err := f.store.Send(ctx, signalTo(d, f.ref))
+	isDuplicate, err := signalTo(d, f.ref).SendThrough(ctx, v.DB)
 	if full, isFull := errors.AsType[*countersign.LimitError](err); isFull { // the request itself was checked before
 		const text = "The flow is full: its round has reached the limit of %d %s for the %s. It takes signals again in its next round, or when its unread signals are dismissed."
 		return &notOfferedError{d.Action, model.Item{Note: fmt.Sprintf(text, full.Limit, full.Unit, full.Field)}}

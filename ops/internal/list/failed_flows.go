@@ -60,8 +60,8 @@ func searchFailedFlows(ctx context.Context, r inspect.Reader, req inspect.ListJo
 	}
 }
 
-// isFailedFlow reports whether a completed job is that of a failed flow. Behind a wrapper over several stores, the
-// reader also returns ordinary jobs, which keep the error of an earlier attempt after they have succeeded.
+// isFailedFlow reports whether a completed job is that of a failed flow. An ordinary job keeps the error of an earlier
+// attempt after it has succeeded.
 func isFailedFlow(o occurrence.Occurrence) bool {
 	return jobstep.IsFlow(o.Trigger) && o.LastError != "" && o.LastError != inspect.UnknownEnd
 }

@@ -26,9 +26,9 @@ func (v *View) FailureItem(f deadletter.Failure) model.Item {
 }
 
 func (v *View) findFailures(ctx context.Context, m deadletter.Match) (failures []deadletter.Failure, err error) {
-	letters, err := v.Letters(ctx)
-	if err != nil || letters == nil {
-		return nil, err
+	letters := v.Letters()
+	if letters == nil {
+		return nil, nil
 	}
 	return letters.FindFailures(ctx, m)
 }

@@ -35,35 +35,19 @@ func CheckQueues(ctx context.Context, db store.Backend) error {
 	return err
 }
 
-func findUnlistedQueues(ctx context.Context, db store.Backend) (missing []countersign.Scope, _ error) {
-	isListed := map[countersign.Scope]bool{}
-	ports, err := port.Follow(ctx, db, port.ListQueues, func(ctx context.Context) error {
-		listed, err := db.ListQueues(ctx)
-		for _, scope := range listed {
-			isListed[scope] = true
-		}
-		return err
-	})
+func findUnlistedQueues(ctx context.Context, db store.Backend) ([]countersign.Scope, error) {
+	engine, isEngine := port.Of(db).(inspect.Port)
+	if !isEngine {
+		return nil, nil
+	}
+	listed, err := db.ListQueues(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if len(ports) == 0 { // the wrapper has answered by itself
-		p, err := inspect.ReachJobs(ctx, db)
-		if err != nil && !port.IsHidden(err) {
-			return nil, err
-		}
-		ports = []port.Port{p}
+	isListed := map[countersign.Scope]bool{}
+	for _, scope := range listed {
+		isListed[scope] = true
 	}
-	for _, p := range ports {
-		engine, isEngine := p.(inspect.Port)
-		if !isEngine {
-			continue
-		}
-		all, err := engine.NewReader().ListQueues(ctx)
-		if err != nil {
-			return nil, err
-		}
-		missing = append(missing, slices.DeleteFunc(all, func(s countersign.Scope) bool { return isListed[s] })...)
-	}
-	return missing, nil
+	all, err := engine.NewReader().ListQueues(ctx)
+	return slices.DeleteFunc(all, func(s countersign.Scope) bool { return isListed[s] }), err
 }

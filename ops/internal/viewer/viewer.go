@@ -2,12 +2,16 @@
 // reads no record, so the console may import it.
 package viewer
 
-import "github.com/countersign/countersign/store"
+import (
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/store"
+)
 
 // A Console is the db that the console passes to the functions of package ops. They take the Backend out before they
 // call it, so a Console is no wrapper. View.Shows in package record says which records it shows.
 type Console struct {
 	store.Backend
-	Tenant     string                  // empty shows all records
-	ShowsOwner func(owner string) bool // nil shows none
+	port.Carrier                         // of the Backend
+	Tenant       string                  // empty shows all records
+	ShowsOwner   func(owner string) bool // nil shows none
 }

@@ -12,6 +12,7 @@ import (
 	"connectrpc.com/connect/v2"
 	"connectrpc.com/connect/v2/connecthttp"
 	"connectrpc.com/grpcreflect/v2"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/assert"
@@ -41,7 +42,7 @@ func (s *probedStore) ReadAnswer(ctx context.Context, handler, id string) (*once
 func TestHealthReflectsTheDatabase(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		db := &probedStore{Backend: newMemory(t)}
+		db := &probedStore{Backend: adapter.Of(newMemory(t))}
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		anybody := newPipeServer(ctx, t, db).endpoint(t, true).as("")

@@ -69,7 +69,7 @@ func (w *world) loseAnswer(call string) {
 func TestPackageFlowWorksWithTheClient(t *testing.T) {
 	inWorlds(t, func(t *testing.T, w *world) {
 		ctx := t.Context()
-		db := struct{ occurrence.Queue }{w.client} // a user's wrapper
+		db := struct{ *remote.Client }{w.client} // a user's wrapper
 		ref := w.startTally()
 		_, err := sumSoFar.Read(ctx, db, ref)
 		assert.ErrorIs(t, err, flow.ErrNoStatus)

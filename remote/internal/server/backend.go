@@ -42,25 +42,22 @@ type backend struct {
 	events     eventStore
 	receipts   receipt.Store
 	limits     occurrence.LimitConfigurer
-	scheduler  occurrence.Schedules // for the requests of callers
 	transactor store.Transactor
 	schedules  occurrence.Schedules
 	workers    port.Workers
 }
 
-// backendOf finds the parts of a store. A wrapper that lacks a method can be a guard, so no caller's request goes past it. Only the
-// server's own work, on schedules and workers, reaches the store that a wrapper embeds.
+// backendOf finds the parts of a store.
 func backendOf(db Store) backend {
 	b := backend{Store: db}
 	b.operations, _ = db.(operationsStore)
 	b.events, _ = db.(eventStore)
 	b.receipts, _ = db.(receipt.Store)
 	b.limits, _ = db.(occurrence.LimitConfigurer)
-	b.scheduler, _ = db.(occurrence.Schedules)
+	b.schedules, _ = db.(occurrence.Schedules)
 	if store.CapabilitiesOf(db).Transactions {
 		b.transactor, _ = db.(store.Transactor)
 	}
-	b.schedules, _ = facade.SchedulesOf(db)
 	b.workers, _ = facade.WorkersOf(db)
 	return b
 }
@@ -100,7 +97,7 @@ func (b backend) has(c capability) bool {
 	case limitConfiguration:
 		return b.limits != nil
 	case schedules:
-		return b.scheduler != nil
+		return b.schedules != nil
 	default:
 		return true
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/store"
@@ -117,12 +118,11 @@ func TestMalformedRequestIsRefusedAlthoughItsEffectHasAReceipt(t *testing.T) {
 }
 
 func TestCapabilitiesFollowTheStore(t *testing.T) {
-	type embedding struct{ store.Backend }
 	type narrow struct{ Store }
 	synctest.Test(t, func(t *testing.T) {
 		db := newStore(t)
 		all := []string{"occurrences", "operations", "attendance", "recovery", "attended-claims", "events", "effect-receipts", "limits", "limit-configuration", "schedules", "flows"}
-		ofBackend := []string{"occurrences", "operations", "attendance", "recovery", "attended-claims", "events", "effect-receipts", "limits", "schedules", "flows"}
+		ofBackend := []string{"occurrences", "operations", "events", "effect-receipts", "limits", "schedules", "flows"}
 		for i, c := range []struct {
 			db              Store
 			want            []string
@@ -130,9 +130,8 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 		}{
 			{db, all, true},
 			{store.Wrap(db), all, true},
-			{embedding{db}, ofBackend, false},
-			{store.Wrap(embedding{db}), all, false},
-			{narrow{db}, []string{"occurrences", "attendance", "recovery", "attended-claims", "limits", "flows"}, false},
+			{adapter.Of(db), ofBackend, false},
+			{narrow{adapter.Of(db)}, []string{"occurrences", "limits", "flows"}, false},
 			{narrow{struct{ Store }{}}, []string{"occurrences", "limits", "flows"}, false},
 		} {
 			admin := serve(t, c.db).admin(overJSON)
@@ -156,7 +155,7 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 		withoutReceipts := serve(t, struct {
 			Store
 			eventStore
-		}{db, db}).admin(overJSON)
+		}{adapter.Of(db), adapter.Of(db)}).admin(overJSON)
 		req := &pb.AppendEventsRequest{EffectReceipt: &pb.EffectReceipt{Occurrence: "1", Effect: "sent"}}
 		requireError(t, "refused unsupported", withoutReceipts.try("AppendEvents", req))
 	})

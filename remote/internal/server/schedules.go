@@ -19,13 +19,13 @@ func (c *call) setSchedule(ctx context.Context, m *pb.SetScheduleRequest) (*pb.S
 	if err := c.admitSchedule(req.Scope, kind, req); err != nil {
 		return nil, err
 	}
-	err := c.db.scheduler.SetSchedule(ctx, req)
+	err := c.db.schedules.SetSchedule(ctx, req)
 	if _, isUnknown := errors.AsType[*occurrence.UnknownTriggerError](err); isUnknown {
 		anyPayload := []trigger.Trigger{{ID: kind, Schema: []byte("true")}}
 		if _, err := c.db.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: req.Scope.EventStore, KeepExisting: true, Triggers: anyPayload}); err != nil {
 			return nil, err
 		}
-		err = c.db.scheduler.SetSchedule(ctx, req)
+		err = c.db.schedules.SetSchedule(ctx, req)
 	}
 	if err != nil {
 		return nil, err
@@ -39,7 +39,7 @@ func (c *call) removeSchedule(ctx context.Context, m *pb.RemoveScheduleRequest) 
 	if err := c.admitSchedule(req.Scope, kind, req); err != nil {
 		return nil, err
 	}
-	if err := c.db.scheduler.RemoveSchedule(ctx, req); err != nil {
+	if err := c.db.schedules.RemoveSchedule(ctx, req); err != nil {
 		return nil, err
 	}
 	return &pb.RemoveScheduleResponse{Id: kind}, nil

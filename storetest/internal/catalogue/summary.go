@@ -97,7 +97,7 @@ func (s *summary) text(test string, hasFailed bool) string {
 			}
 		case need == suite.NeedFlows && !s.met.Meets(suite.OperationsNeeds...): // an adapter, of which adviceOn speaks
 		case need == suite.NeedFlows:
-			lines = append(lines, fmt.Sprintf("Flows need package engine behind the backend. Let wrappers pass on the context of ReadOccurrence to run %s.", s.affectedBy(need)))
+			lines = append(lines, fmt.Sprintf("Flows need package engine behind the backend. Let wrappers embed store.Wrapper to run %s.", s.affectedBy(need)))
 		default:
 			interfaces = append(interfaces, need)
 		}

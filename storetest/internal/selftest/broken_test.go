@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/once"
@@ -44,6 +45,9 @@ type fault struct {
 	wire       wireFault              // of a server that is reached over the network; see remote_test.go
 	driver     *driverFault           // below the engine, in place of all others; see concurrent_driver_test.go
 	rows       func(h *suite.Harness) // changes the hooks for the user's rows; see mutants_rows_test.go
+
+	// carrier replaces the port of the sound store.
+	carrier func(b *broken) port.Carrier
 }
 
 type next func(ctx context.Context, req any) (any, error)
@@ -89,6 +93,7 @@ func (f fault) harness() suite.Harness {
 					return f.driver.open(s, &d.rows), nil
 				}
 				b := &broken{Backend: s, handle: s, data: d, clock: o.Clock, fault: f}
+				b.carry()
 				if o.Dial == nil {
 					return b, nil
 				}
@@ -124,12 +129,13 @@ func (f fault) harness() suite.Harness {
 type broken struct {
 	store.Backend // the sound store, or its transaction
 	once.Tx       // of a transaction
-	handle        *memory.Store
-	data          *data
-	clock         countersign.Clock
-	fault         fault
-	local         atomic.Value // of this handle
-	outside       *broken      // of a transaction: the handle
+	port.Carrier
+	handle  *memory.Store
+	data    *data
+	clock   countersign.Clock
+	fault   fault
+	local   atomic.Value // of this handle
+	outside *broken      // of a transaction: the handle
 }
 
 var (
@@ -407,10 +413,27 @@ func (b *broken) Atomically(ctx context.Context, body func(context.Context, stor
 	return b.handle.Atomically(ctx, func(ctx context.Context, tx store.Backend) error { return body(ctx, b.within(tx)) })
 }
 
+// carry gives the store the port of the sound one, or what the fault makes of that.
+func (b *broken) carry() {
+	b.Carrier = port.Pass(b.Backend)
+	if b.fault.carrier != nil {
+		b.Carrier = b.fault.carrier(b)
+	}
+}
+
+func (b *broken) SignalFlow(ctx context.Context, req occurrence.SignalFlow) (bool, error) {
+	return b.Backend.(occurrence.FlowController).SignalFlow(ctx, req)
+}
+
+func (b *broken) CancelFlow(ctx context.Context, req occurrence.CancelFlow) error {
+	return b.Backend.(occurrence.FlowController).CancelFlow(ctx, req)
+}
+
 // within wraps a transaction of the sound store and adds the fault.
 func (b *broken) within(tx store.Backend) *broken {
 	in := &broken{outside: b, Backend: tx, handle: b.handle, data: b.data, clock: b.clock, fault: b.fault}
 	in.Tx, _ = tx.(once.Tx)
+	in.carry()
 	return in
 }
 

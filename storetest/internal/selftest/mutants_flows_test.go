@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -86,15 +87,14 @@ var flowMutants = []mutant{
 	{"does not say what a flow waits for", "results/flows " + inEachStep, shows(func(o *occurrence.Occurrence) { o.WaitsFor = "" })},
 }
 
-// hidingEngine returns a harness whose stores have all interfaces, and don't pass the context of a read on. A store that is not built
-// on the engine looks the same.
+// hidingEngine returns a harness whose stores have all interfaces and no port, like one that is not built on the engine.
 func hidingEngine(where func(b *broken) bool) suite.Harness {
-	return instead(func(_ context.Context, b *broken, r occurrence.ReadOccurrence, next func(occurrence.ReadOccurrence) (any, error)) (any, error) {
-		if !where(b) {
-			return next(r)
+	return fault{carrier: func(b *broken) port.Carrier {
+		if where(b) {
+			return port.Pass(nil)
 		}
-		return b.Backend.ReadOccurrence(context.Background(), r)
-	}).harness()
+		return b.Carrier
+	}}.harness()
 }
 
 func TestFlowsAreListedAsMissingIfTheEngineIsHidden(t *testing.T) {

@@ -38,20 +38,8 @@ func (p brokenPort) Letters() deadletter.Store {
 
 // asFault returns a fault that hands out the broken store instead of the sound one.
 func (l brokenLetters) asFault() fault {
-	return fault{call: func(ctx context.Context, _ *broken, req any, next next) (any, error) {
-		if _, isGetEvidence := req.(string); !isGetEvidence {
-			return next(ctx, req)
-		}
-		var res any
-		sound, err := port.Reach(ctx, nil, port.GetEvidence, func(ctx context.Context) (err error) {
-			res, err = next(ctx, req)
-			return err
-		})
-		whole, ok := sound.(inspect.Port)
-		if err != nil || !ok || !port.Offer(ctx, port.GetEvidence, brokenPort{whole, l}) {
-			return next(ctx, req)
-		}
-		return res, nil
+	return fault{carrier: func(b *broken) port.Carrier {
+		return port.Carry(brokenPort{port.Of(b.Backend).(inspect.Port), l})
 	}}
 }
 

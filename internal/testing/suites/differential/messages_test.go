@@ -29,7 +29,7 @@ import (
 
 // A messageStore is a backend with the ways to begin a transaction on it.
 type messageStore struct {
-	store.Backend
+	store.Wrapper
 	raw     engine.Store
 	advance func(time.Duration)
 	once    transactFunc
@@ -52,24 +52,24 @@ func onEachMessageStore(t *testing.T, test func(t *testing.T, db messageStore)) 
 	t.Run("memory", func(t *testing.T) {
 		d := countersigntest.Memory(t)
 		db := d.Open()
-		test(t, messageStore{db, db.Store, d.Advance, inOnce(db), nil})
+		test(t, messageStore{store.Wrap(db), db.Store, d.Advance, inOnce(db), nil})
 	})
 	t.Run("sqlite", func(t *testing.T) {
 		d := sqlitetest.New(t)
 		db := d.Open()
-		test(t, messageStore{db, db.Store, d.Advance, inOnce(db), nil})
+		test(t, messageStore{store.Wrap(db), db.Store, d.Advance, inOnce(db), nil})
 	})
 	t.Run("postgres", func(t *testing.T) {
 		d := reuse.Postgres(t)
 		db := d.Open()
-		test(t, messageStore{db, db.Store, d.Advance, inOnce(db), func(ctx context.Context, body func(context.Context, relay.Store) error) error {
+		test(t, messageStore{store.Wrap(db), db.Store, d.Advance, inOnce(db), func(ctx context.Context, body func(context.Context, relay.Store) error) error {
 			return pgx.BeginFunc(ctx, db.Pool(), func(tx pgx.Tx) error { return body(ctx, db.Tx(tx)) })
 		}})
 	})
 	t.Run("mongo", func(t *testing.T) {
 		d := reuse.Mongo(t)
 		db := d.Open()
-		test(t, messageStore{db, db.Store, d.Advance, inOnce(db), func(ctx context.Context, body func(context.Context, relay.Store) error) error {
+		test(t, messageStore{store.Wrap(db), db.Store, d.Advance, inOnce(db), func(ctx context.Context, body func(context.Context, relay.Store) error) error {
 			session, err := db.Client().StartSession()
 			if err != nil {
 				return err

@@ -214,12 +214,10 @@ func takeBehindWrappers(s takerStore) {
 		_, err := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{TakeNewJobs: true}).RunDue(ctx)
 		return err
 	}
-	for _, wrappers := range []map[string]func(store.Backend) store.Backend{wholeWrappers, plainWrappers} {
-		for name, wrap := range wrappers {
-			s.insertRows(name, newJobRow{})
-			require.NoError(s, runDue(s.Context(), wrap(s.db)), name)
-			assert.Len(s, s.table.Jobs(s.T, name), 1, name)
-		}
+	for name, wrap := range wholeWrappers {
+		s.insertRows(name, newJobRow{})
+		require.NoError(s, runDue(s.Context(), wrap(s.db)), name)
+		assert.Len(s, s.table.Jobs(s.T, name), 1, name)
 	}
 	var malformed *countersign.MalformedError
 	require.ErrorAs(s, store.Atomically(s.Context(), s.db, runDue), &malformed)

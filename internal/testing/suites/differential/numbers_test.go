@@ -261,13 +261,15 @@ func compareBooksWithStatus(t *testing.T, db store.Backend, books incident.Books
 }
 
 // A sharedStore stays open when the command has ended.
-type sharedStore struct{ store.Backend }
+type sharedStore struct{ store.Wrapper }
 
 func (sharedStore) Close() error { return nil }
 
 // commandsOf returns a function that runs a command, and returns its output.
 func commandsOf(t *testing.T, db store.Backend) func(args ...string) string {
-	program := command.Program{Open: func(context.Context, command.Request) (command.Backend, error) { return sharedStore{db}, nil }}
+	program := command.Program{Open: func(context.Context, command.Request) (command.Backend, error) {
+		return sharedStore{store.Wrap(db)}, nil
+	}}
 	return func(args ...string) string {
 		var out, complaints strings.Builder
 		command.Run(t.Context(), program, append(args, "shop://store"), strings.NewReader(""), &out, &complaints)

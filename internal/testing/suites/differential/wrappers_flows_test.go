@@ -3,7 +3,6 @@ package differential
 import (
 	"context"
 	"log/slog"
-	"maps"
 	"testing"
 	"time"
 
@@ -15,7 +14,6 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/storetest"
-	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -30,7 +28,7 @@ var (
 
 // anyTx is the transaction of an [anyDatabase].
 type anyTx struct {
-	store.Backend
+	store.Wrapper
 	once.Tx
 }
 
@@ -42,7 +40,7 @@ type anyDatabase struct {
 
 func (d anyDatabase) InTx(ctx context.Context, body func(context.Context, anyTx) error) error {
 	return store.Atomically(ctx, d.db, func(ctx context.Context, tx store.Backend) error {
-		return body(ctx, anyTx{d.wrap(tx), tx.(once.Tx)})
+		return body(ctx, anyTx{store.Wrap(d.wrap(tx)), tx.(once.Tx)})
 	})
 }
 
@@ -66,60 +64,17 @@ func waitFor(t *testing.T, ref flow.Ref[string], db occurrence.Queue) (string, e
 	return ref.Wait(ctx, db)
 }
 
-// A router has no embedded store, and only the methods of [occurrence.Recorder]. It asks a function where each call goes.
-type router struct {
-	to func(ctx context.Context) store.Backend
-}
-
-func (r router) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) ([]occurrence.Recorded, error) {
-	return r.to(ctx).RecordOccurrences(ctx, req)
-}
-
-func (r router) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
-	return r.to(ctx).ClaimOccurrences(ctx, req)
-}
-
-func (r router) RenewLease(ctx context.Context, req occurrence.RenewLease) (occurrence.Settled, error) {
-	return r.to(ctx).RenewLease(ctx, req)
-}
-
-func (r router) CompleteOccurrence(ctx context.Context, req occurrence.CompleteOccurrence) (occurrence.Settled, error) {
-	return r.to(ctx).CompleteOccurrence(ctx, req)
-}
-
-func (r router) FailOccurrence(ctx context.Context, req occurrence.FailOccurrence) (occurrence.Settled, error) {
-	return r.to(ctx).FailOccurrence(ctx, req)
-}
-
-func (r router) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOccurrence) (occurrence.Settled, error) {
-	return r.to(ctx).ReleaseOccurrence(ctx, req)
-}
-
-func (r router) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
-	return r.to(ctx).ReadOccurrence(ctx, req)
-}
-
-func (r router) RegisterTriggers(ctx context.Context, req trigger.RegisterTriggers) (trigger.Registered, error) {
-	return r.to(ctx).RegisterTriggers(ctx, req)
-}
-
-func (r router) ReadTriggers(ctx context.Context, req trigger.ReadTriggers) ([]trigger.Definition, error) {
-	return r.to(ctx).ReadTriggers(ctx, req)
-}
-
 func TestFlowsRunBehindWrappers(t *testing.T) {
 	t.Parallel()
-	wrappers := maps.Clone(wholeWrappers)
-	maps.Copy(wrappers, plainWrappers)
 	onEachDatabase(t, func(t *testing.T, opened storetest.Backend) {
 		db := backendOf(t, opened)
 		_, isMemory := opened.(*memory.Store)
-		for name, wrap := range wrappers {
+		for name, wrap := range wholeWrappers {
 			if isMemory || tier.IsThorough() { // how a wrapper is seen through does not depend on the database
 				runFlowsBehind(t, name, wrap(db), anyDatabase{db, wrap})
 			}
 		}
-		runFlowsBehind(t, "named field", router{func(context.Context) store.Backend { return db }}, anyDatabase{db, unwrapped})
+		runFlowsBehind(t, "none", db, anyDatabase{db, unwrapped})
 	})
 }
 
@@ -187,26 +142,19 @@ func transactionOr(ctx context.Context, db store.Backend) store.Backend {
 	return db
 }
 
-// These wrappers lead the calls about jobs to the transaction of their context. They need no field for that.
-type (
-	joiningWrapper      struct{ store.Wrapper }
-	plainJoiningWrapper struct{ store.Backend }
-)
+// A joiningWrapper leads the writes about flows to the transaction of their context.
+type joiningWrapper struct{ store.Wrapper }
 
 func (w joiningWrapper) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) ([]occurrence.Recorded, error) {
 	return transactionOr(ctx, w.Wrapper).RecordOccurrences(ctx, req)
 }
 
-func (w joiningWrapper) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
-	return transactionOr(ctx, w.Wrapper).ReadOccurrence(ctx, req)
+func (w joiningWrapper) SignalFlow(ctx context.Context, req occurrence.SignalFlow) (bool, error) {
+	return store.Wrap(transactionOr(ctx, w.Wrapper)).SignalFlow(ctx, req)
 }
 
-func (w plainJoiningWrapper) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) ([]occurrence.Recorded, error) {
-	return transactionOr(ctx, w.Backend).RecordOccurrences(ctx, req)
-}
-
-func (w plainJoiningWrapper) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
-	return transactionOr(ctx, w.Backend).ReadOccurrence(ctx, req)
+func (w joiningWrapper) CancelFlow(ctx context.Context, req occurrence.CancelFlow) error {
+	return store.Wrap(transactionOr(ctx, w.Wrapper)).CancelFlow(ctx, req)
 }
 
 func TestRequestsToFlowsFollowAWrapperToItsTransaction(t *testing.T) {
@@ -222,9 +170,8 @@ func TestRequestsToFlowsFollowAWrapperToItsTransaction(t *testing.T) {
 		runDue(t, worker)
 
 		for name, wrapper := range map[string]occurrence.Recorder{
-			"whole":       joiningWrapper{store.Wrap(db)},
-			"plain":       plainJoiningWrapper{db},
-			"named field": router{func(ctx context.Context) store.Backend { return transactionOr(ctx, db) }},
+			"whole":   joiningWrapper{store.Wrap(db)},
+			"stacked": store.Wrap(joiningWrapper{store.Wrap(db)}),
 		} {
 			ref := orderFlow.Ref(name)
 			for i, request := range []func(ctx context.Context) error{
@@ -248,18 +195,11 @@ func TestRequestsToFlowsFollowAWrapperToItsTransaction(t *testing.T) {
 	})
 }
 
-// A hidingWrapper does not pass the context of a read on, so nothing shows where its calls go.
-type hidingWrapper struct{ store.Backend }
-
-func (w hidingWrapper) ReadOccurrence(_ context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
-	return w.Backend.ReadOccurrence(context.Background(), req)
-}
-
 func TestWrapperThatHidesFlowsIsNamedWithTheRemedy(t *testing.T) {
 	t.Parallel()
 	opened := openEmpty(t, memoryHarness())
 	db := backendOf(t, opened)
-	hiding := hidingWrapper{db}
+	hiding := plainWrapper{db}
 	ref, err := orderFlow.Start(t.Context(), db, "lamp", nil)
 	require.NoError(t, err)
 	before := exportOf(t, engineOf(opened))
@@ -270,17 +210,7 @@ func TestWrapperThatHidesFlowsIsNamedWithTheRemedy(t *testing.T) {
 		errorOf(orderStatus.Read(t.Context(), hiding, ref)),
 	} {
 		require.ErrorIs(t, err, countersign.ErrRefused)
-		assert.Regexp(t, `hidingWrapper.*store\.Wrapper`, err.Error())
+		assert.Regexp(t, `plainWrapper.*store\.Wrapper`, err.Error())
 	}
 	assert.Equal(t, before, exportOf(t, engineOf(opened)))
-
-	// A worker stores the reason with the flow.
-	handler := func(_ *flow.Run, input string) (string, error) { return input, nil }
-	worker := newQuietWorker(hiding)
-	orderFlow.Handle(worker, handler)
-	handled, err := worker.RunDue(t.Context())
-	require.NoError(t, err)
-	require.Len(t, handled.Failed, 1)
-	assert.Equal(t, occurrence.Waiting, handled.Failed[0].State)
-	assert.Regexp(t, `hidingWrapper.*store\.Wrapper`, handled.Failed[0].LastError)
 }

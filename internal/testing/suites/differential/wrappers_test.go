@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -136,57 +134,6 @@ func TestPlainWrappersAreNamedWithTheRemedy(t *testing.T) {
 	})
 }
 
-// A decorator has its stores in a named field, as generated wrappers do, and only the methods of [observe.Store].
-type decorator struct{ stores []store.Backend }
-
-func (d decorator) ListQueues(ctx context.Context) (all []countersign.Scope, _ error) {
-	for _, db := range d.stores {
-		scopes, err := db.ListQueues(ctx)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, scopes...)
-	}
-	return all, nil
-}
-
-func (d decorator) ReadQueue(ctx context.Context, scope countersign.Scope) ([]occurrence.TriggerStatus, error) {
-	return d.stores[0].ReadQueue(ctx, scope)
-}
-
-func (d decorator) ReadBacklog(ctx context.Context) ([]relay.Backlog, error) {
-	return d.stores[0].ReadBacklog(ctx)
-}
-
-func (d decorator) CountEvidence(ctx context.Context) (map[ack.State]int, error) {
-	return d.stores[0].CountEvidence(ctx)
-}
-
-func (d decorator) ListObservers(ctx context.Context) ([]eventlog.ObserverStatus, error) {
-	return d.stores[0].ListObservers(ctx)
-}
-
-// withArchive also lists the queues of a second store.
-type withArchive struct {
-	store.Wrapper
-	archive store.Backend
-}
-
-func (w withArchive) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
-	return decorator{[]store.Backend{w.Wrapper, w.archive}}.ListQueues(ctx)
-}
-
-// A forgetfulWrapper passes no context on to the calls that lead to the store.
-type forgetfulWrapper struct{ store.Backend }
-
-func (w forgetfulWrapper) ListQueues(context.Context) ([]countersign.Scope, error) {
-	return w.Backend.ListQueues(context.Background())
-}
-
-func (w forgetfulWrapper) CountEvidence(context.Context) (map[ack.State]int, error) {
-	return w.Backend.CountEvidence(context.Background())
-}
-
 // healthOf returns the status of the first check after the monitor has read the store.
 func healthOf(t *testing.T, s observe.Store) int {
 	t.Helper()
@@ -197,20 +144,12 @@ func TestNoWrapperHidesAnUnfinishedErasure(t *testing.T) {
 	t.Parallel()
 	onEachDatabase(t, func(t *testing.T, opened storetest.Backend) {
 		db := backendOf(t, opened)
-		empty := backendOf(t, openEmpty(t, memoryHarness()))
-		all := map[string]observe.Store{
-			"none":          db,
-			"narrow":        struct{ observe.Store }{db},
-			"forgetful":     forgetfulWrapper{db},
-			"decorator":     decorator{[]store.Backend{db}},
-			"of two stores": decorator{[]store.Backend{empty, db}},
-			"with archive":  withArchive{store.Wrap(empty), db},
-		}
+		all := map[string]observe.Store{"none": db}
 		for name, wrap := range wholeWrappers {
 			all[name] = wrap(db)
 		}
 		for name, wrap := range plainWrappers {
-			all[name] = wrap(db)
+			assert.Equal(t, http.StatusServiceUnavailable, healthOf(t, wrap(db)), "%s is refused", name)
 		}
 		for name, s := range all {
 			assert.Equal(t, http.StatusOK, healthOf(t, s), name)

@@ -186,10 +186,10 @@ var ownerOperations = []operation{
 		s.parkEffect()
 		return request((*store.Database).SkipParked, resolve, s.countReceipts)
 	}},
-	{name: "EndEffectDelay", prepare: func(s *scene) work {
+	{name: "WakeEffect", prepare: func(s *scene) work {
 		must(s.db.SettleEffects(s.ctx, relay.SettleEffects{Lease: s.leaseEffect(), Failed: effectID, Error: "no", RetryAfter: time.Hour}))
 		return work{func(ctx context.Context, db *store.Database) error {
-			return errorOf(inspectorOf(db).EndEffectDelay(ctx, order, effectID, operatorAct))
+			return db.WakeEffect(ctx, relay.WakeEffect{Owner: order, EffectID: effectID, Operator: operatorAct.Operator})
 		}, s.hasAct}
 	}},
 	{name: "EraseOutboxMessage", covers: []string{"RejectEffects", "DeleteEffects"}, prepare: func(s *scene) work {

@@ -34,6 +34,24 @@ func refuseFlows(rule func(queuerules.Item, occurrence.Settings, time.Time) (que
 	}
 }
 
+// SignalFlow implements [occurrence.FlowController].
+func (q *Queues) SignalFlow(ctx context.Context, req occurrence.SignalFlow) (isDuplicate bool, err error) {
+	send := flowstore.SendOf(req)
+	if err := q.check(ctx, send.Flow.Check()); err != nil {
+		return false, err
+	}
+	return Flows(q).Send(ctx, send)
+}
+
+// CancelFlow implements [occurrence.FlowController].
+func (q *Queues) CancelFlow(ctx context.Context, req occurrence.CancelFlow) error {
+	cancel := flowstore.CancelOf(req)
+	if err := q.check(ctx, cancel.Flow.Check()); err != nil {
+		return err
+	}
+	return Flows(q).Cancel(ctx, cancel)
+}
+
 // Flows returns the flows in the queues.
 func Flows(q *Queues) flowstore.Store {
 	return flows.New(q.handle, &q.cache.flowEnds, &q.unread, &q.ownCancels, func(ctx context.Context, scope countersign.Scope, job string, r flows.Request) error {

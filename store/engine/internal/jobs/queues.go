@@ -24,7 +24,6 @@ type Queues struct {
 	settlement *countersign.Settlement // of a transaction, or nil
 	changed    func(notice string)     // called after a change
 	telemetry  countersign.Telemetry   // or nil
-	port       port.Port
 	sealer     *seal.Sealer
 	shared     *txn.Shared
 	cache      *Cache
@@ -48,7 +47,6 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 		settlement: h.Settlement,
 		changed:    h.Changed,
 		telemetry:  h.Telemetry,
-		port:       h.Port,
 		sealer:     sealer,
 		shared:     h.Shared,
 		cache:      cache,

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
@@ -16,28 +17,32 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// EndDelay is the port's EndEffectDelay.
+// WakeEffect implements [relay.Waker].
 //
 // The delay after a failure is only the time in the owner's lease. Relays remember none, and the effects behind the failed one have
 // none of their own. So one write lets all of them go, in their order, also for the relays of older releases.
-func EndDelay(ctx context.Context, r *Relays, owner, id string, act audit.Act) (result inspect.DelayResult, err error) {
+func (r *Relays) WakeEffect(ctx context.Context, req relay.WakeEffect) error {
+	owner, id := req.Owner, req.EffectID
+	subject := countersign.NewSubject(countersign.EffectSubject, owner, id)
+	act := audit.Act{Operator: req.Operator, Reason: req.Reason, Action: "run", Subject: subject}
 	if err := r.check(ctx, cmp.Or(durable.CheckOwner(owner), countersign.CheckIdentity("effect id", id), act.Check())); err != nil {
-		return result, err
+		return err
 	}
-	err = r.change(ctx, "end delay", func(ctx context.Context, tx driver.Tx) (err error) {
+	var result inspect.DelayResult
+	err := r.change(ctx, "end delay", func(ctx context.Context, tx driver.Tx) (err error) {
 		result, err = endDelay(ctx, tx, owner, id, act)
 		return err
 	})
-	if err != nil {
-		return inspect.DelayResult{}, err
+	switch {
+	case err != nil || result.Outcome == inspect.EffectIsDue:
+		return err
+	case result.Outcome != inspect.DelayEnded:
+		return &inspect.NotDelayedError{DelayResult: result}
 	}
-	if result.Outcome == inspect.DelayEnded {
-		r.changed(ownerrows.EffectsNotice)
-	}
-	return result, nil
+	r.changed(ownerrows.EffectsNotice)
+	return nil
 }
 
-// endDelay is the body of the transaction. The lock of the owner orders it with claims and settlements.
 func endDelay(ctx context.Context, tx driver.Tx, owner, id string, act audit.Act) (inspect.DelayResult, error) {
 	unknown := inspect.DelayResult{Outcome: inspect.EffectIsUnknown}
 	locked := table.Find(schema.LockOwner, schema.OwnerRow{ID: owner})
