@@ -1108,7 +1108,6 @@ class ClaimOccurrencesRequest(Message[_ClaimOccurrencesRequestFields]):
             Marks the claim as attended. Set it to the process of your Attend, after that stream's first message.
             The claim then takes no job once the process has announced its stop with ListLeases, or five seconds
             after its last stream has ended. A stream that its server has ended by shutting down still counts.
-            If an older server refuses the field, claim without it.
 
             ```proto
             string process = 12;
@@ -1174,7 +1173,7 @@ class ListLeasesRequest(Message[_ListLeasesRequestFields]):
         stopped_process:
             Announces that this process of the worker claims no more. Set it in the last call of a worker that
             stops while a claim may still be open. Its leases and its stream go on, as do other processes with the
-            worker's name. It can be repeated. If an older server refuses the field, ask without it.
+            worker's name. It can be repeated.
 
             ```proto
             string stopped_process = 3;
@@ -1801,8 +1800,7 @@ class RenewOccurrenceLeaseRequest(Message[_RenewOccurrenceLeaseRequestFields]):
             ```
         overdue:
             The handler has outlasted its timeout, and still runs. The job then counts as failing since its claim,
-            so that alerts see it. It keeps its lease, and can still be completed. If an older server refuses this
-            field as malformed, renew without it.
+            so that alerts see it. It keeps its lease, and can still be completed.
 
             ```proto
             bool overdue = 3;
@@ -2004,8 +2002,7 @@ class FailOccurrenceRequest(Message[_FailOccurrenceRequestFields]):
             ```
         discard:
             The job has become pointless, so it is cancelled instead of quarantined: it raises no alert, and nothing
-            compensates for it. It requires never. If an older server refuses the field, the job is still yours:
-            fail it without this field.
+            compensates for it. It requires never.
 
             ```proto
             bool discard = 6;
@@ -2092,8 +2089,7 @@ class ReleaseOccurrenceRequest(Message[_ReleaseOccurrenceRequestFields]):
             string throttles = 7;
             ```
         uncounted:
-            The delay never counts, however often the job is released. If an older server refuses the field, the job
-            is still yours: release it without this field.
+            The delay never counts, however often the job is released.
 
             ```proto
             bool uncounted = 8;

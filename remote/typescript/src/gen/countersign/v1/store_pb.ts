@@ -881,7 +881,6 @@ export type ClaimOccurrencesRequest = Message<"countersign.v1.ClaimOccurrencesRe
    * Marks the claim as attended. Set it to the process of your Attend, after that stream's first message.
    * The claim then takes no job once the process has announced its stop with ListLeases, or five seconds
    * after its last stream has ended. A stream that its server has ended by shutting down still counts.
-   * If an older server refuses the field, claim without it.
    *
    * @generated from field: string process = 12;
    */
@@ -916,7 +915,7 @@ export type ListLeasesRequest = Message<"countersign.v1.ListLeasesRequest"> & {
   /**
    * Announces that this process of the worker claims no more. Set it in the last call of a worker that
    * stops while a claim may still be open. Its leases and its stream go on, as do other processes with the
-   * worker's name. It can be repeated. If an older server refuses the field, ask without it.
+   * worker's name. It can be repeated.
    *
    * @generated from field: string stopped_process = 3;
    */
@@ -1390,8 +1389,7 @@ export type RenewOccurrenceLeaseRequest = Message<"countersign.v1.RenewOccurrenc
 
   /**
    * The handler has outlasted its timeout, and still runs. The job then counts as failing since its claim,
-   * so that alerts see it. It keeps its lease, and can still be completed. If an older server refuses this
-   * field as malformed, renew without it.
+   * so that alerts see it. It keeps its lease, and can still be completed.
    *
    * @generated from field: bool overdue = 3;
    */
@@ -1537,8 +1535,7 @@ export type FailOccurrenceRequest = Message<"countersign.v1.FailOccurrenceReques
 
   /**
    * The job has become pointless, so it is cancelled instead of quarantined: it raises no alert, and nothing
-   * compensates for it. It requires never. If an older server refuses the field, the job is still yours:
-   * fail it without this field.
+   * compensates for it. It requires never.
    *
    * @generated from field: bool discard = 6;
    */
@@ -1611,8 +1608,7 @@ export type ReleaseOccurrenceRequest = Message<"countersign.v1.ReleaseOccurrence
   throttles: string;
 
   /**
-   * The delay never counts, however often the job is released. If an older server refuses the field, the job
-   * is still yours: release it without this field.
+   * The delay never counts, however often the job is released.
    *
    * @generated from field: bool uncounted = 8;
    */
