@@ -84,7 +84,7 @@ var faults = map[fault]uint64{
 	repeatsUnknown:     4,
 	believesGuesses:    17,
 	overwrites:         1,
-	forgetsRecords:     5,
+	forgetsRecords:     33,
 	forgetsReceipts:    3,
 	losesEffects:       1,
 	losesMoves:         1,
