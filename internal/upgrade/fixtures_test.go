@@ -22,6 +22,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
@@ -143,19 +144,22 @@ func newPlace(t *testing.T, kind string) processes.Place {
 // use opens a store whose time is that of the clock, and which encrypts personal data with keys that it has itself.
 func use(t *testing.T, at processes.Place, clock *manualClock, f func(db processes.Database)) {
 	t.Helper()
-	keys, err := at.Open(t.Context())
-	require.NoError(t, err)
-	defer func() { require.NoError(t, keys.Close()) }()
-	var db processes.Database
-	switch keys := keys.(type) {
-	case *sqlite.Store:
-		db, err = sqlite.Open(t.Context(), at.Name, &sqlite.Options{Clock: clock, Keys: keys, Telemetry: tracing{}})
-	case *postgres.Store:
-		db, err = postgres.Open(t.Context(), serverenv.Postgres.Address(t), &postgres.Options{Schema: at.Name, Clock: clock, Keys: keys, Telemetry: tracing{}})
-	case *mongo.Store:
-		db, err = mongo.Open(t.Context(), serverenv.Mongo.Address(t), &mongo.Options{Database: at.Name, Clock: clock, Keys: keys, Telemetry: tracing{}, BusyTimeout: time.Minute})
+	open := func(keys countersign.KeyStore) (db processes.Database) {
+		var err error
+		switch at.Kind {
+		case "sqlite":
+			db, err = sqlite.Open(t.Context(), at.Name, &sqlite.Options{Clock: clock, Keys: keys, Telemetry: tracing{}, BusyTimeout: time.Minute})
+		case "postgres":
+			db, err = postgres.Open(t.Context(), serverenv.Postgres.Address(t), &postgres.Options{Schema: at.Name, Clock: clock, Keys: keys, Telemetry: tracing{}})
+		default:
+			db, err = mongo.Open(t.Context(), serverenv.Mongo.Address(t), &mongo.Options{Database: at.Name, Clock: clock, Keys: keys, Telemetry: tracing{}, BusyTimeout: time.Minute})
+		}
+		require.NoError(t, err)
+		return db
 	}
-	require.NoError(t, err)
+	keys := open(nil) // it migrates the store, so it needs the clock too
+	defer func() { require.NoError(t, keys.Close()) }()
+	db := open(keys.(countersign.KeyStore))
 	defer func() { require.NoError(t, db.Close()) }()
 	f(db)
 }
@@ -320,6 +324,7 @@ func TestStoresOfReleases(t *testing.T) {
 
 // checkStore compares a store with what its release has read, and finishes the work that the release has left.
 func checkStore(t *testing.T, version string, at processes.Place, written recordedContent) {
+	hasOrders := written.withoutStops()
 	use(t, at, newClock(written.Now), func(db processes.Database) {
 		checkRecords(t, db)
 		found, err := json.Marshal(read(t, db))
@@ -327,12 +332,12 @@ func checkStore(t *testing.T, version string, at processes.Place, written record
 		var all any
 		require.NoError(t, json.Unmarshal(found, &all))
 		assert.Empty(t, missing("", map[string]any(written.Content), all))
-		if version != folderOf1c69713 {
-			checkShopWaits(t, db)
-		}
 	})
 	clock := newClock(time.Now())
 	use(t, at, clock, func(db processes.Database) {
+		if hasOrders {
+			settleOrders(t, db)
+		}
 		if version != folderOf1c69713 {
 			finishShopJobs(t, db, clock)
 			finishOutbox(t, db)

@@ -102,7 +102,11 @@ func compareWithImports(t *testing.T, at processes.Place, export []byte, clock *
 	})
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
-			use(t, importInto(t, kind, export), clock, func(db processes.Database) { compare(t, db, processes.EngineOf(db)) })
+			into := newPlace(t, kind)
+			use(t, into, clock, func(db processes.Database) {
+				require.NoError(t, engine.Import(t.Context(), processes.EngineOf(db), bytes.NewReader(export)))
+			})
+			use(t, into, clock, func(db processes.Database) { compare(t, db, processes.EngineOf(db)) })
 		})
 	}
 }

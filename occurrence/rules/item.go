@@ -42,6 +42,10 @@ type Item struct {
 	// waits or continues. The deadline of a RunDue can also requeue it.
 	// It is claimed as if it had been recorded at DueAt, or it would keep all later items out.
 	IsRequeued bool
+
+	// IsStopped says that the engine's migration has quarantined the item for good, because it has stored steps and is no
+	// flow. It is neither retried nor given up, and can only be cancelled. Other adapters never set it.
+	IsStopped bool
 }
 
 // Public returns the item as users see it.

@@ -230,6 +230,9 @@ func DecideRetry(i Item, r occurrence.RetryQuarantined, now time.Time) (Decision
 	if i.State != occurrence.Quarantined && !isHeldFlow {
 		return Decision{Item: i}, &occurrence.NotQuarantinedError{ID: i.ID, State: i.State}
 	}
+	if i.IsStopped {
+		return Decision{Item: i}, &occurrence.GivenUpError{ID: i.ID}
+	}
 	if !i.GivenUpAt.IsZero() {
 		return Decision{Item: i}, &occurrence.GivenUpError{ID: i.ID, GiveUpID: i.GiveUpID()}
 	}

@@ -2,9 +2,8 @@ package decision
 
 import (
 	"context"
-	"slices"
+	"time"
 
-	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
@@ -26,10 +25,7 @@ func runJob(ctx context.Context, v *record.View, d model.Decision, names []strin
 	if err != nil {
 		return err
 	}
-	endsSleep, err := isAsleep(ctx, v, job)
-	if err != nil {
-		return err
-	}
+	endsSleep := isAsleep(job, v.Now)
 	if endsSleep && d.Seen == "" {
 		return errEndsUnseenSleep
 	}
@@ -44,17 +40,7 @@ func runJob(ctx context.Context, v *record.View, d model.Decision, names []strin
 	return err
 }
 
-// isAsleep reports whether a job sleeps between two steps.
-func isAsleep(ctx context.Context, v *record.View, job occurrence.Occurrence) (bool, error) {
-	if job.State != occurrence.Waiting || !job.DueAt.After(v.Now) || !job.HeldSince.IsZero() {
-		return false, nil
-	}
-	if job.WaitReason != "" || job.Epoch == 0 || !job.FailingSince.IsZero() {
-		return job.WaitReason == string(jobwait.Sleeping), nil
-	}
-	// An adapter or an old release stores no reason for a wait, so only the steps tell.
-	whole, err := v.DB.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: job.Scope, ID: job.ID})
-	return slices.ContainsFunc(jobstep.List(whole.Receipts), func(s jobstep.Step) bool {
-		return s.Kind == jobstep.Sleep && s.Epoch == whole.Epoch && s.Until.After(v.Now)
-	}), err
+// isAsleep reports whether a flow sleeps between two steps.
+func isAsleep(job occurrence.Occurrence, now time.Time) bool {
+	return job.State == occurrence.Waiting && job.DueAt.After(now) && job.WaitReason == string(jobwait.Sleeping) && job.HeldSince.IsZero()
 }

@@ -23,8 +23,6 @@ func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *model
 		switch {
 		case s.Kind == jobstep.Result:
 			r.commits = append(r.commits, s.At)
-		case s.Kind == jobstep.Sleep && o.State == occurrence.Waiting && s.Epoch == o.Epoch:
-			record.AddNote(i, fmt.Sprintf("It sleeps in its step %q.", s.Name))
 		case s.Kind == jobstep.Call:
 			r.others = append(r.others, record.DeliverySubject(s.Record))
 		}

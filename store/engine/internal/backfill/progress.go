@@ -17,7 +17,8 @@ const retryPause = time.Minute
 
 // Progress is what a process knows about the backfill of a database. The zero value knows nothing. It is safe for concurrent use.
 type Progress struct {
-	isDone atomic.Bool
+	isDone     atomic.Bool
+	hasStopped atomic.Bool // see [Progress.AwaitStop]
 
 	mu          sync.Mutex
 	running     chan struct{} // is closed when the running call of Advance ends; nil if there is none
@@ -51,7 +52,7 @@ func (p *Progress) FinishOrWarn(ctx context.Context, db driver.Driver) error {
 
 // Advance is for the runners of a store whose backfill no migration has finished. It returns when no work is hidden any more, also
 // if another call does that part. Of the other parts, each call does one step. The caller goes on after a failure, because it can
-// find all other work.
+// find all other work. Only claims of jobs must not: see [Progress.AwaitStop].
 func (p *Progress) Advance(ctx context.Context, db driver.Driver) {
 	if p.isDone.Load() || !p.takeTurn(ctx) {
 		return

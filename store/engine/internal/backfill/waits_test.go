@@ -4,10 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
-	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/stretchr/testify/assert"
 )
@@ -24,26 +21,13 @@ func delayedJob() schema.OccurrenceRow {
 }
 
 // factsOf returns the acts of a job after the backfill. It checks that a second one changes nothing.
-func factsOf(t *testing.T, row schema.OccurrenceRow, steps ...receipt.Receipt) schema.OccurrenceActs {
+func factsOf(t *testing.T, row schema.OccurrenceRow) schema.OccurrenceActs {
 	t.Helper()
-	after, isChanged := withWaitFacts(row, steps, migratedAt)
+	after, isChanged := withWaitFacts(row, migratedAt)
 	assert.Equal(t, isChanged, string(after.Acts) != string(row.Acts))
-	_, isChangedAgain := withWaitFacts(after, steps, migratedAt.Add(time.Hour))
+	_, isChangedAgain := withWaitFacts(after, migratedAt.Add(time.Hour))
 	assert.False(t, isChangedAgain)
 	return after.DecodeActs()
-}
-
-func TestStepsTellWhyAnOldJobWaits(t *testing.T) {
-	step := func(kind jobstep.Kind, epoch uint64, response string) receipt.Receipt {
-		return receipt.Receipt{Key: jobstep.Key(countersign.DefaultScope(), "job", kind, "a"), Epoch: epoch, Response: []byte(response)}
-	}
-	openCall := step(jobstep.Call, 1, `{"state":"`+string(jobstep.Open)+`"}`)
-	doneCall := step(jobstep.Call, 1, `{"state":"`+string(jobstep.Done)+`"}`)
-	pastSleep := step(jobstep.Sleep, 1, "1")
-	assert.Equal(t, jobwait.Scheduled, factsOf(t, delayedJob()).Wait)
-	assert.Equal(t, jobwait.Scheduled, factsOf(t, delayedJob(), pastSleep, doneCall).Wait)
-	assert.Equal(t, jobwait.InDoubt, factsOf(t, delayedJob(), pastSleep, openCall).Wait)
-	assert.Equal(t, jobwait.Sleeping, factsOf(t, delayedJob(), openCall, step(jobstep.Sleep, 2, "1")).Wait)
 }
 
 func TestWordsTellWhyAnOldFlowWaits(t *testing.T) {
@@ -54,6 +38,7 @@ func TestWordsTellWhyAnOldFlowWaits(t *testing.T) {
 		"the child that is the undo of step a":            jobwait.Children,
 		"the end of its children, which it has cancelled": jobwait.Children,
 		"a call that is in doubt":                         jobwait.InDoubt,
+		"":                                                jobwait.Scheduled, // a job that is no flow
 		"the next attempt of step a":                      jobwait.Scheduled,
 	} {
 		row := delayedJob()
@@ -100,7 +85,7 @@ func TestJobsThatLackNoFactStayAsTheyAre(t *testing.T) {
 	} {
 		row := delayedJob()
 		change(&row)
-		_, isChanged := withWaitFacts(row, nil, migratedAt)
+		_, isChanged := withWaitFacts(row, migratedAt)
 		assert.False(t, isChanged, name)
 	}
 }

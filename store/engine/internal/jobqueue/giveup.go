@@ -27,7 +27,7 @@ type FailedJob struct {
 
 // NeedsGivingUp reports whether a job of the trigger t is quarantined and still lacks its compensation.
 func NeedsGivingUp(i queuerules.Item, t schema.QueueTriggerRow) bool {
-	return i.State == occurrence.Quarantined && i.GivenUpAt.IsZero() && t.Definition().GivesUp
+	return i.State == occurrence.Quarantined && i.GivenUpAt.IsZero() && !i.IsStopped && t.Definition().GivesUp
 }
 
 // GiveUp marks the jobs, and records those that compensate for them. It follows all other inserts of jobs in its transaction.

@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	quarantinedAfter     = table.With(jobqueue.DueAfter, table.Show("queue_key number trigger_id phase at given_up_at"))
+	quarantinedAfter     = table.With(jobqueue.DueAfter, table.Show("queue_key number trigger_id phase at acts given_up_at"))
 	lockOccurrenceIfFree = table.With(jobqueue.LockOccurrence, table.SkipLocked)
 )
 
@@ -97,7 +97,7 @@ func (s *giveUpSweep) readPage(ctx context.Context, db driver.Reader) (found []s
 	s.cursors = s.cursors[n:]
 	counts := map[schema.QueueTriggerKey]int{}
 	for row := range read.Each {
-		if row.GivenUpAt.IsZero() {
+		if lacksCompensation(row) {
 			found = append(found, row)
 		}
 		counts[row.QueueTrigger()]++
@@ -106,6 +106,11 @@ func (s *giveUpSweep) readPage(ctx context.Context, db driver.Reader) (found []s
 		}
 	}
 	return found, nil
+}
+
+// lacksCompensation reports whether a job is quarantined, and was neither given up nor stopped.
+func lacksCompensation(row schema.OccurrenceRow) bool {
+	return row.Phase == schema.Quarantined && row.GivenUpAt.IsZero() && !row.DecodeActs().IsStopped
 }
 
 // giveUpFound gives up those of the jobs that still need it. Locked ones wait for the next round.
@@ -120,7 +125,7 @@ func (j Jobs) giveUpFound(ctx context.Context, scopes map[int64]countersign.Scop
 		}
 		var failed []jobqueue.FailedJob
 		for row := range locked.Each {
-			if row.Phase == schema.Quarantined && row.GivenUpAt.IsZero() {
+			if lacksCompensation(row) {
 				failed = append(failed, jobqueue.FailedJob{Queue: row.Queue, Item: row.ToItem(scopes[row.Queue])})
 			}
 		}

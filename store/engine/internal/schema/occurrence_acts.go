@@ -36,6 +36,7 @@ type OccurrenceActs struct {
 	FirstRecordedAt time.Time    `json:",omitzero"` // see [queuerules.Item]
 	Wait            jobwait.Wait `json:",omitzero"` // see [queuerules.Item].WaitReason
 	IsRequeued      bool         `json:",omitzero"` // see [queuerules.Item]
+	IsStopped       bool         `json:",omitzero"` // see [queuerules.Item]; only while the job is quarantined
 
 	// A pruned flow can't be deleted before its children. Without either of these fields, it is not known how many are still stored.
 	Children      int  `json:",omitzero"`

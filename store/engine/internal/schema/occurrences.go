@@ -142,6 +142,7 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 	done.FirstRecordedAt = i.FirstRecordedAt
 	done.Wait = jobwait.Wait(i.WaitReason)
 	done.EarlierAttempts = i.EarlierAttempts
+	done.IsStopped = i.IsStopped && i.State == occurrence.Quarantined
 	done.IsRequeued = i.IsRequeued && i.State == occurrence.Waiting
 	if r.Phase == Leased && !i.ClaimedAt.IsZero() {
 		done.ClaimedAt = i.ClaimedAt.UnixMicro()
@@ -189,6 +190,7 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 		i.CancelledBy = known.Cancelled
 		i.UncountedAttempts = known.Uncounted
 		i.EarlierAttempts = known.EarlierAttempts
+		i.IsStopped = known.IsStopped
 		if r.Phase == Leased && known.ClaimedAt != 0 {
 			i.ClaimedAt = time.UnixMicro(known.ClaimedAt).UTC()
 		}
@@ -220,6 +222,9 @@ func (r *OccurrenceRow) CountedAttempts() int {
 	}
 	return r.Attempt - r.DecodeActs().Uncounted
 }
+
+// CanRunAgain reports whether the job is neither completed nor cancelled.
+func (r *OccurrenceRow) CanRunAgain() bool { return r.Phase < Completed || r.Phase == Quarantined }
 
 // IsStopping reports whether the job was cancelled while it ran, and was not given back.
 func (r *OccurrenceRow) IsStopping() bool {

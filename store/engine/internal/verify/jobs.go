@@ -243,6 +243,8 @@ func checkState(o *schema.OccurrenceRow) (rule, detail string) {
 		return "occurrence_worker", "it is leased to nobody"
 	case isWaiting == o.DueAt.IsZero() && o.Phase <= schema.Leased, !isInPlace(o):
 		return "occurrence_place", "its place in the queue does not fit its time, its priority or its limit key"
+	case o.DecodeActs().IsStopped && o.Phase != schema.Quarantined:
+		return "occurrence_stopped", "it was stopped for good, and is not quarantined"
 	case len(o.Acts) > 0 && !json.Valid(o.Acts):
 		return "occurrence_acts", "what operators have done is not JSON"
 	}

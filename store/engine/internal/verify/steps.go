@@ -8,7 +8,7 @@ import (
 )
 
 var (
-	epochOfJob  = table.With(schema.OccurrenceAt, table.Show("queue_key number phase epoch"))
+	epochOfJob  = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase epoch acts"))
 	evidenceKey = table.NewQuery(schema.EvidenceTable, "message_key", "", table.Show("message_key"))
 )
 
@@ -24,6 +24,9 @@ func (v *verifier) step(what string, r receipt.Receipt) {
 		}
 		if epoch > job.Epoch {
 			v.wrong(0, "step_epoch", what, "it is of epoch %d, and its job is in epoch %d", epoch, moving(job.Epoch))
+		}
+		if job.CanRunAgain() && job.Epoch > 0 && !jobstep.IsFlow(job.Trigger) && !job.DecodeActs().IsStopped {
+			v.wrong(0, "step_not_stopped", what, "its job is no flow and can run again, which would repeat the step: %s", hiddenRemedy)
 		}
 		if !needsEvidence {
 			return
