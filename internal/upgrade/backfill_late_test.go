@@ -15,7 +15,6 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
-	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -106,7 +105,7 @@ func TestClaimWaitsForTheBackfillOfAnother(t *testing.T) {
 	})
 }
 
-func TestRelayDoesNotWaitForAllRecordsOfGates(t *testing.T) {
+func TestClaimDoesNotWaitForAllRecordsOfGates(t *testing.T) {
 	s, db := unmigrated(t, goAhead)
 	for i := range 1100 {
 		terms := ack.Terms{Effect: ack.LocalAtomic, Lease: time.Minute}
@@ -114,8 +113,7 @@ func TestRelayDoesNotWaitForAllRecordsOfGates(t *testing.T) {
 		_, err := s.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: key, Delivery: "d", Owner: "w", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: terms})
 		require.NoError(t, err)
 	}
-	_, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Kinds: []string{"unknown"}})
-	require.NoError(t, err)
+	claimNothing(t, db)
 	violations, err := engine.Verify(t.Context(), db, nil)
 	require.NoError(t, err)
 	assert.NotContains(t, fmt.Sprint(violations), "occurrence_hidden")

@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"path"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -104,9 +105,9 @@ func settleOrders(t *testing.T, db processes.Database) {
 	require.NoError(t, err)
 	stuck := map[string]int{}
 	for _, b := range status {
-		stuck[b.Name] += b.Stuck
+		stuck[path.Base(b.Name)] += b.Stuck
 	}
-	assert.Equal(t, []int{6, 1}, []int{stuck["order"], stuck[compensation]}, "they raise the alarm")
+	assert.Equal(t, []int{6, 1}, []int{stuck["order"], stuck[compensation]}, "they raise the alarm: %v", stuck)
 
 	decide := func(d ops.Decision, subject countersign.Subject) {
 		story, err := ops.Show(ctx, db, subject, ops.ShowOptions{})

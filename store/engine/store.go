@@ -180,7 +180,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 	}
 	h := &base.handle
 	h.Backfill = func(ctx context.Context) { process.backfill.Advance(ctx, h.DB) }
-	h.AwaitStop = func(ctx context.Context) error { return process.backfill.AwaitStop(ctx, h.DB) }
+	h.AwaitStop = func(ctx context.Context) error { return process.backfill.AwaitStop(ctx, h.DB, h.Joined) }
 	h.Snapshots, _ = db.(txn.SnapshotReporter)
 	h.Optimists, _ = db.(contended.OptimisticDriver)
 	p := &base.port

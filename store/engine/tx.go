@@ -69,7 +69,7 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 		MaxDeletes: base.handle.MaxDeletes,
 		Partition:  base.handle.Partition,
 	}
-	h.AwaitStop = func(ctx context.Context) error { return process.backfill.AwaitStopInTx(ctx, h.DB) }
+	h.AwaitStop = func(ctx context.Context) error { return process.backfill.AwaitStop(ctx, h.DB, h.Joined) }
 	sealer := seal.NewSealer(h, base.keyring)
 	queues := jobs.Join(h, &process.jobs, sealer, s.Queues)
 	tx = Tx{
