@@ -25,7 +25,7 @@ func openGORM(b *testing.B, db *sql.DB) *gorm.DB {
 // gormShops writes with the handler's tx.DB.
 func gormShops(b *testing.B) (this, peer shop) {
 	ours := newShopSchema(b, 0)
-	db := csgorm.On(ours.openStore(b, nil), openGORM(b, ours.openSQL(b)))
+	db := csgorm.On(ours.openStore(b, nil), openGORM(b, ours.openOurSQL(b)))
 	create := func(_ context.Context, tx *csgorm.Tx, id string) error { return tx.DB.Create(&Order{id}).Error }
 	return shop{handle: handleOnce(db, create, recordTyped), network: ours.network}, gormPeer(b)
 }
@@ -33,7 +33,7 @@ func gormShops(b *testing.B) (this, peer shop) {
 // gormPluginShops writes with the global handle, which the plugin joins to the handler's transaction.
 func gormPluginShops(b *testing.B) (this, peer shop) {
 	ours := newShopSchema(b, 0)
-	orm := openGORM(b, ours.openSQL(b))
+	orm := openGORM(b, ours.openOurSQL(b))
 	must(b, orm.Use(csgorm.JoiningPool{}))
 	db := csgorm.On(ours.openStore(b, nil), orm)
 	create := func(ctx context.Context, _ *csgorm.Tx, id string) error {

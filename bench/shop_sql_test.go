@@ -52,12 +52,18 @@ func sqlShops(b *testing.B) (this, peer shop) {
 	ours := newShopSchema(b, 0)
 	writeOrder := execSQL(insertOrder)
 	own := func(ctx context.Context, tx *postgres.SQLTx, id string) error { return writeOrder(ctx, tx.SQL, id) }
-	this = shop{handle: handleOnce(ours.openStore(b, nil).OnSQL(ours.openSQL(b)), own, recordTyped), network: ours.network}
+	this = shop{handle: handleOnce(ours.openStore(b, nil).OnSQL(ours.openOurSQL(b)), own, recordTyped), network: ours.network}
 
 	theirs := newShopSchema(b, 0)
 	db := theirs.openSQL(b)
 	peer = shop{handle: sqlInbox(db).handler(writeOrder, insertWithRiver(b, riverdatabasesql.New(db))), network: theirs.network}
 	return this, peer
+}
+
+func (s shopSchema) openOurSQL(b *testing.B) *sql.DB {
+	db := postgres.OpenDB(s.pool)
+	b.Cleanup(func() { _ = db.Close() })
+	return db
 }
 
 func (s shopSchema) openSQL(b *testing.B) *sql.DB {

@@ -16,7 +16,6 @@ import (
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
-	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
@@ -96,7 +95,7 @@ func (b bank) readTable(m model) (numbers []int) {
 	case *sqlite.Store:
 		return b.selectNumbers(s.DB(), m)
 	case *postgres.Store:
-		db := stdlib.OpenDBFromPool(s.Pool())
+		db := postgres.OpenDB(s.Pool())
 		defer db.Close()
 		return b.selectNumbers(db, m)
 	case *mongo.Store:

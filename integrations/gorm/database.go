@@ -58,7 +58,7 @@ func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
 
 // On returns the database to pass to [once.Do]. db is one of these:
 //
-//   - a [*postgres.Store] on the same database as orm;
+//   - a [*postgres.Store] on the same database as orm, which is fastest on a handle from [postgres.OpenDB];
 //   - a SQLite store on the same *sql.DB as orm: pass the result of orm.DB() to Migrate and New of
 //     package [github.com/countersign/countersign/store/sqlite/sqlitedb].
 //

@@ -2,6 +2,8 @@ package csgorm_test
 
 import (
 	"context"
+	"database/sql"
+	sqldriver "database/sql/driver"
 	"errors"
 	"fmt"
 	"testing"
@@ -16,6 +18,7 @@ import (
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite/sqlitedb"
 	glebarez "github.com/glebarez/sqlite"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	gormpostgres "gorm.io/driver/postgres"
@@ -33,7 +36,24 @@ type setup struct {
 
 var setups = map[string]setup{
 	"postgres": {kind: acceptance.Postgres, dialect: gormpostgres.Open},
+	"OpenDB":   {kind: acceptance.Postgres, dialect: onOpenDB},
 	"glebarez": {kind: acceptance.SQLite, dialect: glebarez.Open},
+}
+
+// A poolOwner is the connector of postgres.OpenDB, whose pool closes with the handle.
+type poolOwner struct {
+	sqldriver.Connector
+	pool *pgxpool.Pool
+}
+
+func (o poolOwner) Close() error {
+	o.pool.Close()
+	return nil
+}
+
+func onOpenDB(dsn string) gorm.Dialector {
+	pool, _ := pgxpool.New(context.Background(), dsn) // without a pool, gorm.Open fails
+	return gormpostgres.New(gormpostgres.Config{Conn: sql.OpenDB(poolOwner{postgres.Connector(pool), pool})})
 }
 
 func onEachSetup(t *testing.T, test func(*testing.T, setup)) {

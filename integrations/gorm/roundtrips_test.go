@@ -14,8 +14,7 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	gormpostgres "gorm.io/driver/postgres"
@@ -44,19 +43,24 @@ type countedShop struct {
 func newCountedShop(t *testing.T) *countedShop {
 	at := acceptance.NewPlace(t, acceptance.Postgres)
 	s := &countedShop{}
-	config, err := pgx.ParseConfig(at.DSN)
+	config, err := pgxpool.ParseConfig(at.DSN)
 	require.NoError(t, err)
-	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+	config.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
 		if err != nil {
 			return nil, err
 		}
 		return countingConn{conn, &s.writes}, nil
 	}
-	handle := stdlib.OpenDB(*config)
-	t.Cleanup(func() { assert.NoError(t, handle.Close()) })
-	s.orm, err = gorm.Open(gormpostgres.New(gormpostgres.Config{Conn: handle}), &gorm.Config{Logger: logger.Discard})
+	pool, err := pgxpool.NewWithConfig(t.Context(), config)
 	require.NoError(t, err)
+	t.Cleanup(pool.Close)
+	appDB := postgres.OpenDB(pool)
+	t.Cleanup(func() { assert.NoError(t, appDB.Close()) })
+	gormDB, err := gorm.Open(gormpostgres.New(gormpostgres.Config{Conn: appDB}))
+	require.NoError(t, err)
+	gormDB.Logger = logger.Discard
+	s.orm = gormDB
 	s.db, err = postgres.Open(t.Context(), at.DSN, &postgres.Options{Schema: at.Schema})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, s.db.Close()) })
@@ -102,6 +106,8 @@ func TestRoundTripsOnPostgres(t *testing.T) {
 	assert.Equal(t, 8, s.roundTrips(t, "b", 3), "a release travels with the next savepoint")
 	s.orm.SkipDefaultTransaction = true
 	assert.Equal(t, 3, s.roundTrips(t, "c", 1), "without GORM's default transaction")
+	s.orm = s.orm.Session(&gorm.Session{PrepareStmt: true})
+	assert.Equal(t, 3, s.roundTrips(t, "d", 1), "with prepared statements")
 }
 
 // A orderWithHook calls a function inside GORM's default transaction, after its row is written.

@@ -212,7 +212,7 @@ test-newest-drivers:
 	$(SERVERS) -tmpfs -- $(GO) -C integrations/gin test -count=1 -mod=mod -modfile $$folder/go.mod ./...
 
 # These tests depend on the toolchain: on private fields of the standard library, on the frames of a stack, or on package json.
-OF_TOOLCHAIN := ./store/postgres/internal/unexported ./store/memory $(addprefix ./internal/,errorgroup jobstep jsonvalue port timer)
+OF_TOOLCHAIN := ./store/memory $(addprefix ./internal/,errorgroup jobstep jsonvalue port timer)
 
 # With -trimpath, module remote would compile the library again.
 test-newer-go:

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/postgres/internal/connections"
 )
 
 // Waiting returns how many requests wait for the next group.
@@ -84,8 +85,7 @@ var Channel = channel
 // WaitingForSlots returns how many transactions of the store's pool wait for a slot.
 func (s *Store) WaitingForSlots() int { return s.shared.limiter.Waiting() }
 
-// WaitingForSlots returns how many transactions of the handle wait for a slot.
+// WaitingForSlots returns how many transactions of the handle and of the store's pool wait for a slot.
 func (d SQLStore) WaitingForSlots() int {
-	ofHandle, ofPool := limitersOf(d.db)
-	return ofHandle.Waiting() + ofPool.Waiting()
+	return connections.LimiterOf(d.db, d.db.Stats().MaxOpenConnections).Waiting() + d.store.WaitingForSlots()
 }

@@ -90,6 +90,10 @@ type fuse struct {
 	frontend *pgproto3.Frontend // nil unless the fuse is armed
 	socket   net.Conn
 	blown    atomic.Bool
+
+	// Writes that an eager [bufferedSession] has held back can be overtaken by the body's statements. So a later rollback
+	// to a savepoint could undo the wrong ones, and the run must not commit.
+	hasHeldWrites, hasLostOrder atomic.Bool
 }
 
 func (f *fuse) arm(conn *pgx.Conn) {
@@ -106,6 +110,8 @@ func (f *fuse) Write(line []byte) (int, error) {
 		_ = f.socket.SetWriteDeadline(time.Unix(1, 0)) // for batches, which pgx can send without a trace
 	case f.blown.Load() && bytes.HasPrefix(line, []byte("F\t")): // a message is about to be sent
 		_ = f.socket.Close()
+	case f.hasHeldWrites.Load() && bytes.HasPrefix(line, []byte("B\tCommandComplete\t")) && bytes.Contains(line, []byte("ROLLBACK")):
+		f.hasLostOrder.Store(true)
 	}
 	return len(line), nil
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -27,8 +28,13 @@ func openApplication(t *testing.T, dsn string, opts postgres.Options) applicatio
 	s, err := postgres.Open(t.Context(), dsn, &opts)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.Close() })
-	db, err := sql.Open("pgx", dsn)
+	config, err := pgxpool.ParseConfig(dsn)
 	require.NoError(t, err)
+	config.MaxConns = 32
+	pool, err := pgxpool.NewWithConfig(context.Background(), config)
+	require.NoError(t, err)
+	t.Cleanup(pool.Close)
+	db := postgres.OpenDB(pool)
 	t.Cleanup(func() { _ = db.Close() })
 	_, err = db.ExecContext(t.Context(), "CREATE TABLE IF NOT EXISTS countersign.sales (n int)")
 	require.NoError(t, err)
@@ -86,16 +92,21 @@ func testEndingHandlers(t *testing.T, dsn string, modes ...string) {
 			require.ErrorIs(t, err, store.ErrTxDone, text)
 			require.Zero(t, app.count(t, "sales")+app.count(t, "answers"), text)
 		}
+		slow, err := sql.Open("pgx", inMode(dsn, mode))
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = slow.Close() })
 		for name, end := range ends {
-			_, err := once.Do(t.Context(), app.OnSQL(app.db), sale("1"), func(ctx context.Context, tx *postgres.SQLTx) (int, error) {
-				_, _ = tx.SQL.ExecContext(ctx, insertSale)
-				_ = end(tx.SQL)
-				_, _ = tx.SQL.ExecContext(ctx, insertSale)
-				_ = tx.Record(ctx, "ship", "1", 1)
-				return 0, nil
-			})
-			require.ErrorIs(t, err, store.ErrTxDone, name)
-			require.Zero(t, app.count(t, "sales")+app.count(t, "answers")+app.count(t, "occurrences"), name)
+			for _, db := range []*sql.DB{app.db, slow} {
+				_, err := once.Do(t.Context(), app.OnSQL(db), sale("1"), func(ctx context.Context, tx *postgres.SQLTx) (int, error) {
+					_, _ = tx.SQL.ExecContext(ctx, insertSale)
+					_ = end(tx.SQL)
+					_, _ = tx.SQL.ExecContext(ctx, insertSale)
+					_ = tx.Record(ctx, "ship", "1", 1)
+					return 0, nil
+				})
+				require.ErrorIs(t, err, store.ErrTxDone, name)
+				require.Zero(t, app.count(t, "sales")+app.count(t, "answers")+app.count(t, "occurrences"), name)
+			}
 		}
 	}
 }

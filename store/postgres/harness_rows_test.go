@@ -82,10 +82,16 @@ func killSession(ctx context.Context, b storetest.Backend, tx store.Backend) err
 	return err
 }
 
-// TestConformanceOnSQL runs the handlers of the group "rows" on database/sql, which has three kinds of transactions.
+// TestConformanceOnSQL runs the handlers of the group "rows" on database/sql, which has four kinds of transactions.
 func TestConformanceOnSQL(t *testing.T) {
 	tier.Slow(t)
 	server := serverDSN(t)
+	t.Run("OpenDB", func(t *testing.T) {
+		h := harnessOnSQL(server, func(s *postgres.Store, _ sqldriver.Connector) storetest.Backend {
+			return storeOnSQL{s, postgres.OpenDB(s.Pool())}
+		})
+		storetest.RunGroups(t, h, "rows")
+	})
 	t.Run("pgx", func(t *testing.T) {
 		h := harnessOnSQL(server, func(s *postgres.Store, c sqldriver.Connector) storetest.Backend { return storeOnSQL{s, sql.OpenDB(c)} })
 		storetest.RunGroups(t, h, "rows")

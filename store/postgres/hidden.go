@@ -26,7 +26,7 @@ func (t *Tx) revealFailure(ctx context.Context, err error) error {
 }
 
 // isAfterFailure reports whether err only says that a statement came after a failure. On database/sql, the refusal of
-// a [statementHook] becomes a bad connection, or the error of a statement that was not sent.
+// a [statementHook] becomes a bad connection.
 func isAfterFailure(err error) bool {
 	e := serverError(err)
 	return errors.Is(err, pgx.ErrTxClosed) || isBadConn(err) || pgconn.SafeToRetry(err) || e != nil && e.Code == failedTransaction

@@ -3,8 +3,8 @@ package postgres_test
 import (
 	"context"
 	"database/sql"
-	sqldriver "database/sql/driver"
 	"errors"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -19,8 +19,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
-
-type wrappedConnector struct{ sqldriver.Connector }
 
 // crowd begins many transactions. When so many of them are running, each calls read.
 func crowd(t *testing.T, together int, inTx func(ctx context.Context, body func(context.Context) error) error, read func(context.Context) error) {
@@ -73,9 +71,16 @@ func TestTransactionsLeaveAConnectionForReads(t *testing.T) {
 	})
 	limited := stdlib.OpenDB(*pool.Config().ConnConfig)
 	limited.SetMaxOpenConns(tenantsPoolSize)
-	wrapped := sql.OpenDB(wrappedConnector{stdlib.GetPoolConnector(pool)})
-	wrapped.SetMaxIdleConns(0)
-	for name, db := range map[string]*sql.DB{"handle with a limit": limited, "handle on the pool": stdlib.OpenDBFromPool(pool), "wrapped handle": wrapped} {
+	other := callersPool(t, setting(dsnOf(a), "pool_max_conns", strconv.Itoa(tenantsPoolSize)))
+	for name, db := range map[string]*sql.DB{
+		"handle with a limit":          limited,
+		"our handle":                   postgres.OpenDB(pool),
+		"our handle on another pool":   postgres.OpenDB(other),
+		"our handle in a wrapper":      withoutIdle(wrappingConnector{postgres.Connector(other)}),
+		"pgx's handle":                 stdlib.OpenDBFromPool(pool),
+		"pgx's handle on another pool": stdlib.OpenDBFromPool(other),
+		"pgx's handle, hidden":         withoutIdle(hidingConnector{stdlib.GetPoolConnector(other)}),
+	} {
 		t.Run(name, func(t *testing.T) {
 			defer db.Close()
 			crowd(t, tenantsPoolSize-1, func(ctx context.Context, body func(context.Context) error) error {
@@ -83,6 +88,32 @@ func TestTransactionsLeaveAConnectionForReads(t *testing.T) {
 			}, db.PingContext)
 		})
 	}
+}
+
+// stdlib.OpenDBFromPool doesn't tell its pool. The store's own transactions count only if that is the store's.
+func TestHiddenPoolIsToldFromTheStores(t *testing.T) {
+	parallel(t)
+	dsn := suiteDatabase(t, serverDSN(t))
+	pool := callersPool(t, setting(dsn, "pool_max_conns", "2"))
+	s := openTenant(t, pool, postgres.DefaultSchema)
+	onHandle := func(db *sql.DB) func(context.Context, func(context.Context) error) error {
+		t.Cleanup(func() { assert.NoError(t, db.Close()) })
+		return func(ctx context.Context, body func(context.Context) error) error {
+			return s.OnSQL(db).InTx(ctx, func(ctx context.Context, _ *postgres.SQLTx) error { return body(ctx) })
+		}
+	}
+
+	larger := stdlib.OpenDBFromPool(callersPool(t, setting(dsn, "pool_max_conns", "4")))
+	crowd(t, 3, onHandle(larger), larger.PingContext)
+
+	inTx := onHandle(stdlib.OpenDBFromPool(pool))
+	done := make(chan error, 1)
+	require.NoError(t, s.InTx(t.Context(), func(ctx context.Context, _ *postgres.Tx) error {
+		go func() { done <- inTx(t.Context(), pool.Ping) }()
+		backendtest.Await(t, "the handle's transaction", func() bool { return s.WaitingForSlots() == 1 })
+		return pool.Ping(ctx)
+	}))
+	assert.NoError(t, <-done)
 }
 
 // The last connection would wait for a body's lock, and the body for that connection.
@@ -128,7 +159,7 @@ func TestCloseBeginsNoWaitingTransaction(t *testing.T) {
 	parallel(t)
 	pool := callersPool(t, setting(suiteDatabase(t, serverDSN(t)), "pool_max_conns", "1"))
 	s := openTenant(t, pool, postgres.DefaultSchema)
-	db := stdlib.OpenDBFromPool(pool)
+	db := postgres.OpenDB(pool)
 	defer db.Close()
 	errBegun := errors.New("the transaction has begun")
 	var others sync.WaitGroup

@@ -16,7 +16,6 @@ import (
 	"github.com/countersign/countersign/storetest/netfault"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -33,7 +32,10 @@ func behindProxy(t *testing.T, dsn string) (application, *netfault.Proxy) {
 	require.NoError(t, err)
 	s, err := openOn(t.Context(), pool, &postgres.Options{BusyTimeout: patience, PollOnly: true})
 	require.NoError(t, err)
-	db := stdlib.OpenDB(*config.ConnConfig)
+	handles, err := pgxpool.NewWithConfig(t.Context(), config.Copy())
+	require.NoError(t, err)
+	t.Cleanup(handles.Close)
+	db := postgres.OpenDB(handles)
 	t.Cleanup(func() { assert.NoError(t, errors.Join(db.Close(), s.Close())) })
 	return application{s.Store, db}, proxy
 }

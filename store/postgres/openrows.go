@@ -4,14 +4,13 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
-	"github.com/countersign/countersign/store/postgres/internal/unexported"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 )
@@ -21,6 +20,8 @@ import (
 // is held back as usual. If it lacks something that a busy process knows, it asks on a second connection.
 
 var errBesideOpenRows = &store.StatementError{Err: errors.New("postgres: a query of the transaction has left rows open, and nothing can be sent beside open rows: read them all or close them first")}
+
+var errRollbackAfterOpenRows = &store.StatementError{Err: errors.New("postgres: the transaction has written beside open rows, and then rolled back to a savepoint: close the rows first, or take the handle from postgres.OpenDB")}
 
 // explainBusy returns errBesideOpenRows if they have caused err. pgx's error for that has no type of its own.
 func explainBusy(b batcher, err error) error {
@@ -37,16 +38,24 @@ func explainBusy(b batcher, err error) error {
 	return err
 }
 
-// explainBusySQL is explainBusy for database/sql. Its drivers report open rows as they do a lost connection.
-func explainBusySQL(tx *sql.Tx, err error) error {
-	if err == nil || serverError(err) != nil || errors.Is(err, sql.ErrTxDone) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+// busyTexts are parts of the errors with which pgx, lib/pq and bun's pgdriver report open rows. None has a type for that.
+var busyTexts = []string{"conn busy", "pq: there is already a query being processed", "pgdriver: Exec: unexpected message",
+	"pgdriver: newRows: unexpected message"}
+
+// explainBusySQL is explainBusy for database/sql.
+func explainBusySQL(ctx context.Context, tx *sql.Tx, err error) error {
+	if err == nil || serverError(err) != nil {
 		return err
 	}
-	hasOpenRows, isKnown := unexported.HasOpenRows(tx)
-	switch {
-	case !isKnown:
-		return fmt.Errorf("either the connection was lost, or a query of the transaction has open rows: %w", err)
-	case hasOpenRows:
+	cause := err
+	if isBadConn(err) { // pgx's driver says that of open rows too, except when it prepares
+		var probe *sql.Stmt
+		if probe, cause = tx.PrepareContext(ctx, "SELECT 'countersign: are rows open?'"); cause == nil {
+			_ = probe.Close()
+			return err
+		}
+	}
+	if slices.ContainsFunc(busyTexts, func(text string) bool { return strings.Contains(cause.Error(), text) }) {
 		return errBesideOpenRows
 	}
 	return err

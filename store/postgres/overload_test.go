@@ -49,7 +49,11 @@ func TestEveryKindOfTransactionWaitsInTheQueue(t *testing.T) {
 	}
 	t.Run("pool", func(t *testing.T) { checkOrderUnderOverload(t, onPool(t, 3)) })
 	t.Run("pool of one", func(t *testing.T) { checkOrderUnderOverload(t, onPool(t, 1)) })
-	t.Run("handle on the pool", func(t *testing.T) {
+	t.Run("our handle", func(t *testing.T) {
+		s := openPool(t, 3)
+		checkOrderUnderOverload(t, onHandle(t, s, postgres.OpenDB(s.Pool())))
+	})
+	t.Run("pgx's handle on the pool", func(t *testing.T) {
 		s := openPool(t, 3)
 		checkOrderUnderOverload(t, onHandle(t, s, stdlib.OpenDBFromPool(s.Pool())))
 	})

@@ -149,6 +149,9 @@ type bufferedSession struct {
 	pending   []*pgsql.Statement // must reach the server, in this order, before any other statement on conn
 	hasSent   bool               // BEGIN was sent, so an idle connection means that the body has ended the transaction
 	hasWrites bool               // a request has written, so there is something to commit even if nothing was sent
+
+	// isEager is set if the body's statements can't be seen. Then writes are held back only beside open rows.
+	isEager bool
 }
 
 func (s *bufferedSession) run(ctx context.Context, statements ...*pgsql.Statement) error {

@@ -2,39 +2,25 @@ package postgres
 
 import (
 	"context"
-	"database/sql"
 	"slices"
 	"strings"
 
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
-	"github.com/countersign/countersign/store/postgres/internal/unexported"
 )
 
-// The server answers the COMMIT of a failed transaction with a rollback, and no error. These drivers
-// report that. Others, such as bun's, return nil.
-var reportRollbacks = []string{"github.com/jackc/pgx/v5/stdlib", libPQ}
-
-const libPQ = "github.com/lib/pq"
-
-// callersSession returns the session for a caller's transaction.
-func callersSession(tx *sql.Tx) session {
-	if slices.Contains(reportRollbacks, unexported.DriverPackage(tx)) {
-		return sqlSession{tx}
-	}
-	return &identifiedSession{sqlSession: sqlSession{tx}}
-}
-
-// An identifiedSession finds out the id of its transaction, so that the server can be asked for the outcome.
-type identifiedSession struct {
+// A callersSession is the session of a caller's transaction. The server answers the COMMIT of a failed transaction with a
+// rollback, and no error. pgx reports that, but other drivers, such as bun's, return nil. So on those the session finds
+// out the id of its transaction, and the server can be asked for the outcome.
+type callersSession struct {
 	sqlSession
-	id int64 // 0 until a request has written
+	id int64 // 0 on pgx, and until a request has written
 }
 
 // run implements [session]. Each request that writes ends with the release of its savepoint.
-func (s *identifiedSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
+func (s *callersSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
 	last := len(statements) - 1
-	if s.id != 0 || last < 0 || !strings.HasPrefix(statements[last].Text, "RELEASE SAVEPOINT ") {
+	if s.witness.conn != nil || s.id != 0 || last < 0 || !strings.HasPrefix(statements[last].Text, "RELEASE SAVEPOINT ") {
 		return s.sqlSession.run(ctx, statements...)
 	}
 	ask := &pgsql.Statement{Text: "SELECT pg_catalog.txid_current_if_assigned()", Types: []driver.Type{driver.Integer}}
@@ -44,7 +30,7 @@ func (s *identifiedSession) run(ctx context.Context, statements ...*pgsql.Statem
 
 // isCommitted reports whether a caller's transaction is committed, given that its Commit has returned nil.
 func (t *Tx) isCommitted() bool {
-	s, ok := t.s.(*identifiedSession)
+	s, ok := t.s.(*callersSession)
 	if !ok || s.id == 0 {
 		return true
 	}

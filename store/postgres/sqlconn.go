@@ -20,8 +20,8 @@ import (
 // its state, so it asks the server.
 type sqlConn struct {
 	store *Store
-	tx    *sql.Tx
-	fuse  *fuse // never armed: inspect blows it
+	plain sqlSession // sends statements without checking that the transaction is open
+	fuse  *fuse      // never armed: inspect blows it
 
 	status        byte
 	hasOpenRows   bool
@@ -51,14 +51,14 @@ func (d SQLStore) attemptOnAnyDriver(ctx context.Context, pooled *sql.Conn, runs
 		return isConnectionLost(err), err
 	}
 	t, _ := s.newBody(nil, runs)
-	conn := &sqlConn{store: s, tx: tx.Tx, fuse: &t.body.fuse}
+	conn := &sqlConn{store: s, plain: sqlSession{tx: tx.Tx, keepsNoPlans: keepsNoPlans(d.db)}, fuse: &t.body.fuse}
 	defer func() {
 		tx.end()
 		if conn.hasOpenRows || conn.status == 'I' { // some drivers take the rest of open rows for the next answer
 			discard(pooled)
 		}
 	}()
-	t.s = sqlSession{tx.Tx}
+	t.s = conn.plain
 	if repeat, err := d.setUp(ctx, t); err != nil {
 		return repeat, err
 	}
@@ -139,7 +139,7 @@ func (c *sqlConn) inspect(ctx context.Context) error {
 	ctx, cancel := c.store.bounded(ctx)
 	defer cancel()
 	mark := &pgsql.Statement{Text: showMark, Types: []driver.Type{driver.Text}}
-	err := sqlSession{c.tx}.run(ctx, mark)
+	err := c.plain.run(ctx, mark)
 	e := serverError(err)
 	switch {
 	case err == nil && len(mark.Row) == 1 && mark.Row[0] == "open":
@@ -172,13 +172,13 @@ func (c *sqlConn) run(ctx context.Context, statements ...*pgsql.Statement) error
 	}
 	ctx, cancel := c.store.bounded(ctx)
 	defer cancel()
-	return sqlSession{c.tx}.run(ctx, statements...)
+	return c.plain.run(ctx, statements...)
 }
 
 // commit can't see whether the server's wait for the standby was cancelled, so it confirms that afterwards.
 func (c *sqlConn) commit(ctx context.Context, release *pgsql.Statement, tx *sqlTransaction) error {
 	var state sessionState
-	if err := (sqlSession{c.tx}).run(ctx, release, c.store.askState(&state)); err != nil {
+	if err := c.plain.run(ctx, release, c.store.askState(&state)); err != nil {
 		return lostConnection(err)
 	}
 	if err := tx.commit(ctx); err != nil {

@@ -3,15 +3,12 @@ package postgres
 import (
 	"context"
 	"database/sql"
-	sqldriver "database/sql/driver"
 	"errors"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/store"
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/stdlib"
 )
 
 // A SQLStore runs transactions on a *sql.DB: see [Store.OnSQL].
@@ -45,13 +42,15 @@ func (t SQLTx) Record(ctx context.Context, trigger, id string, payload any) erro
 // The first InTx on a handle compares the databases, and returns a [*countersign.MalformedError] if the
 // handle leads to another store's tables. A copy of the database has the same id, and passes.
 //
-// Any driver works. pgx's (package github.com/jackc/pgx/v5/stdlib) needs no more round trips than [Store.InTx], and two more
-// inside a wrapper with a method Raw, such as github.com/XSAM/otelsql. With other drivers, each statement is a round trip, and
+// Take db from [OpenDB]. Then a transaction needs no more round trips than [Store.InTx], and two more inside a wrapper
+// with a method Raw, such as github.com/XSAM/otelsql around [Connector]. Any other handle works too, but each request is
+// sent at once. With other drivers than pgx's (package github.com/jackc/pgx/v5/stdlib), each statement is a round trip, and
 // two things are not prevented. If a body sends ROLLBACK as SQL text and goes on, its later statements commit on their own;
 // InTx still fails. And a wait for a frozen server ends only when the driver gives up.
 //
 // If db has a limit of connections, or takes them from a pool of pgx's, the transactions leave one of them free,
-// so that a body can read through db.
+// so that a body can read through db. A handle from stdlib.OpenDBFromPool doesn't show its pool. So the store finds that
+// pool's size by trying, and can't count the transactions of other handles on it, unless it is the store's own pool.
 //
 // The result has only transactions. [store.AnyWith] joins it with the store into one value that every package accepts.
 func (s *Store) OnSQL(db *sql.DB) SQLStore { return SQLStore{s, db} }
@@ -81,55 +80,65 @@ func (d SQLStore) InTx(ctx context.Context, body func(ctx context.Context, tx *S
 
 // attempt is [Store.attempt] on a connection of the caller's handle.
 func (d SQLStore) attempt(ctx context.Context, runs *retryState, body func(ctx context.Context, tx *SQLTx) error) (repeat bool, err error) {
-	ctx, releaseSlots, err := d.acquireSlots(ctx)
+	var slots sqlSlots
+	defer slots.release()
+	ctx, err = d.acquireSlots(ctx, &slots)
 	if err != nil {
-		return false, err
+		return isConnectionLost(err), err
 	}
-	defer releaseSlots()
 	if d.store.calls.Closed() { // during the wait for the slots
 		return false, store.ErrClosed
 	}
-	pooled, conn, err := d.acquirePrimary(ctx)
+	pooled, inside, err := d.acquireFrom(ctx, slots.hidden)
 	if err != nil {
 		return isConnectionLost(err), err
 	}
 	defer func() { _ = pooled.Close() }()
+	defer slots.hidden.Hold()()
 	if d.store.calls.Closed() { // during the wait for the connection
 		return false, store.ErrClosed
 	}
 	if err := d.checkDatabase(ctx, pooled); err != nil {
 		return isConnectionLost(err), err
 	}
-	if conn == nil {
+	if inside.conn == nil {
 		return d.attemptOnAnyDriver(ctx, pooled, runs, body)
 	}
-	return d.attemptOnPGX(ctx, pooled, conn, runs, body)
+	return d.attemptOnPGX(ctx, pooled, inside, runs, body)
 }
 
 // acquirePrimary is [Store.acquirePrimary] for a handle, which can't be reset. It closes read-only
 // connections until it gets a new one. If that is read-only, too, it is kept for a moment.
-func (d SQLStore) acquirePrimary(ctx context.Context) (*sql.Conn, *pgx.Conn, error) {
+func (d SQLStore) acquirePrimary(ctx context.Context) (*sql.Conn, pgxDriverConn, error) {
 	const key = "countersign/kept"
-	for left := d.db.Stats().Idle + 1; ; left-- {
-		pooled, conn, err := d.acquire(ctx)
+	for left := d.idleConnections() + 1; ; left-- {
+		pooled, inside, err := d.acquire(ctx)
+		conn := inside.conn
 		if conn == nil || !d.store.isStillReadOnly(ctx, conn) {
-			return pooled, conn, err
+			return pooled, inside, err
 		}
 		data := conn.PgConn().CustomData()
 		if left == 0 {
 			data[key] = time.Now()
 		}
 		if kept, _ := data[key].(time.Time); left == 0 || time.Since(kept) < resetPause {
-			return pooled, conn, nil
+			return pooled, inside, nil
 		}
 		_ = conn.Close(ctx)
 		_ = pooled.Close()
 	}
 }
 
-// acquire takes a connection out of the caller's pool. It does not wait for ever. The
-// *pgx.Conn is nil for other drivers.
-func (d SQLStore) acquire(ctx context.Context) (*sql.Conn, *pgx.Conn, error) {
+// idleConnections also counts those that wait in the pool of a [connector].
+func (d SQLStore) idleConnections() int {
+	if own, ok := d.db.Driver().(*connector); ok && own.pool != nil {
+		return int(own.pool.Stat().IdleConns())
+	}
+	return d.db.Stats().Idle
+}
+
+// acquire takes a connection out of the caller's pool. It does not wait for ever.
+func (d SQLStore) acquire(ctx context.Context) (*sql.Conn, pgxDriverConn, error) {
 	wait, cancel := context.WithTimeout(ctx, d.store.options.BusyTimeout)
 	defer cancel()
 	started := time.Now()
@@ -140,33 +149,22 @@ func (d SQLStore) acquire(ctx context.Context) (*sql.Conn, *pgx.Conn, error) {
 	switch {
 	case err == nil:
 	case ctx.Err() != nil:
-		return nil, nil, &store.NotTakenError{Err: countersign.ContextError(ctx)}
+		return nil, pgxDriverConn{}, &store.NotTakenError{Err: countersign.ContextError(ctx)}
 	case errors.Is(err, context.DeadlineExceeded):
-		return nil, nil, &store.BusyError{Waited: time.Since(started), Err: err}
+		return nil, pgxDriverConn{}, &store.BusyError{Waited: time.Since(started), Err: err}
 	default:
-		return nil, nil, wrap(explainParameter(err, ""), time.Since(started))
+		return nil, pgxDriverConn{}, wrap(explainParameter(err, ""), time.Since(started))
 	}
-	var conn *pgx.Conn
+	var inside pgxDriverConn
 	err = pooled.Raw(func(c any) error {
-		conn = unwrapPGX(c)
-		if conn == nil {
+		inside = unwrapPGX(c)
+		if inside.conn == nil {
 			return nil
 		}
-		return checkEncoding(conn)
+		return checkEncoding(inside.conn)
 	})
 	if err != nil {
-		return nil, nil, errors.Join(err, pooled.Close())
+		return nil, pgxDriverConn{}, errors.Join(err, pooled.Close())
 	}
-	return pooled, conn, nil
-}
-
-// unwrapPGX returns pgx's connection inside a driver's, or nil.
-func unwrapPGX(c any) *pgx.Conn {
-	switch c := c.(type) {
-	case *stdlib.Conn:
-		return c.Conn()
-	case interface{ Raw() sqldriver.Conn }:
-		return unwrapPGX(c.Raw())
-	}
-	return nil
+	return pooled, inside, nil
 }

@@ -2,126 +2,42 @@ package postgres
 
 import (
 	"context"
+	sqldriver "database/sql/driver"
 	"sync/atomic"
 
-	"github.com/countersign/countersign/store/postgres/internal/pgsql"
-	"github.com/countersign/countersign/store/postgres/internal/unexported"
 	"github.com/jackc/pgx/v5"
 )
 
-// A statementHook is the tracer of a connection while a body can use it through database/sql. pgx calls it before each Exec,
-// Query and Prepare, when it has sent nothing of them yet. The driver makes no other call that runs a statement, and the library
-// sends only batches. So these are the body's statements, apart from those that a tracer of the user's runs during such a batch.
+// A statementHook sees each statement of a body before its [driverConn] sends it. The library's own statements don't
+// pass through it. The nil hook admits everything.
 //
-// The hook also does the work of the [fuse], without its trace of the protocol, which would format all data of later statements.
+// The hook also does the work of the [fuse], without its trace of the protocol, which would format all data of later
+// statements. Its methods are called under the lock of database/sql.
 type statementHook struct {
-	run       *sqlRun
-	isRemoved atomic.Bool // it admits everything: a connection that database/sql has given up keeps it, and can live on in a pool
-	isSending atomic.Bool // the library is in a call of pgx, and holds the locks: see [hookedSession]
-	isArmed   atomic.Bool // a statement that could end the transaction was admitted
-
-	queries  tracerField[pgx.QueryTracer]
-	prepares tracerField[pgx.PrepareTracer]
+	run        *sqlRun
+	isArmed    bool        // a statement that could end the transaction was admitted
+	isDetached atomic.Bool // the body has returned, so the end of a [localTx] is the library's own
 }
 
-// A tracerField is a field of a connection, and the user's tracer that it had before. That can be nil.
-type tracerField[T any] struct {
-	at    *T
-	users T
-}
-
-func (f *tracerField[T]) replace(hook T) { f.users, *f.at = *f.at, hook }
-func (f *tracerField[T]) restore()       { *f.at = f.users }
-
-// findTracers is a variable for the test of a release of pgx that lacks their fields.
-var findTracers = unexported.Tracers
-
-// installHook returns nil if pgx has changed its fields.
-func installHook(run *sqlRun) *statementHook {
-	h := &statementHook{run: run}
-	h.queries.at, h.prepares.at = findTracers(run.buffer.conn)
-	if h.queries.at == nil || h.prepares.at == nil {
-		return nil
-	}
-	h.queries.replace(h)
-	h.prepares.replace(h)
-	run.buffer.session = hookedSession{run.buffer.session, h}
-	return h
-}
-
-// A hookedSession tells the hook when the library sends its own statements. It holds the lock of database/sql then, so any statement
-// that the hook sees is one of a tracer, in the same goroutine. That must not wait for the request that has called the tracer.
-type hookedSession struct {
-	session
-	hook *statementHook
-}
-
-func (s hookedSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
-	s.hook.isSending.Store(true)
-	defer s.hook.isSending.Store(false)
-	return s.session.run(ctx, statements...)
-}
-
-func (h *statementHook) remove() {
-	h.isRemoved.Store(true)
-	h.run.locked(func() {
-		h.queries.restore()
-		h.prepares.restore()
-	})
-}
-
-// TraceQueryStart implements [pgx.QueryTracer].
-func (h *statementHook) TraceQueryStart(ctx context.Context, conn *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
-	args := data.Args
-	if len(args) > 0 && isResultFormats(args[0]) {
-		args = args[1:]
-	}
-	mayRun := h.admit(ctx, !isPlain(data.SQL, args))
-	if h.queries.users != nil {
-		ctx = h.queries.users.TraceQueryStart(ctx, conn, data)
-	}
-	return cancelUnless(ctx, mayRun)
-}
-
-// isResultFormats reports whether arg is the option that the driver adds to each query.
-func isResultFormats(arg any) bool {
-	_, ok := arg.(pgx.QueryResultFormatsByOID)
-	return ok
-}
-
-// TraceQueryEnd implements [pgx.QueryTracer].
-func (h *statementHook) TraceQueryEnd(ctx context.Context, conn *pgx.Conn, data pgx.TraceQueryEndData) {
-	if h.isArmed.Load() && !h.isRemoved.Load() && conn.PgConn().TxStatus() == 'I' {
-		h.run.t.body.fuse.blown.Store(true)
-	}
-	if h.queries.users != nil {
-		h.queries.users.TraceQueryEnd(ctx, conn, data)
-	}
-}
-
-// TracePrepareStart implements [pgx.PrepareTracer]. Preparing must follow BEGIN and the opening: it can wait for a lock, and
-// a pooler could otherwise run it on another connection.
-func (h *statementHook) TracePrepareStart(ctx context.Context, conn *pgx.Conn, data pgx.TracePrepareStartData) context.Context {
-	mayRun := h.admit(ctx, false)
-	if h.prepares.users != nil {
-		ctx = h.prepares.users.TracePrepareStart(ctx, conn, data)
-	}
-	return cancelUnless(ctx, mayRun)
-}
-
-// TracePrepareEnd implements [pgx.PrepareTracer].
-func (h *statementHook) TracePrepareEnd(ctx context.Context, conn *pgx.Conn, data pgx.TracePrepareEndData) {
-	if h.prepares.users != nil {
-		h.prepares.users.TracePrepareEnd(ctx, conn, data)
-	}
-}
-
-// admit sends all that must precede a statement of the body's, and reports whether that may run. It may not after a failure
-// of the library's statements, since BEGIN or the guard can be among those that were lost.
-func (h *statementHook) admit(ctx context.Context, needsGuard bool) bool {
-	if h.isRemoved.Load() || h.isSending.Load() {
+// admitStatement is [statementHook.admit] for a statement with its arguments.
+func (h *statementHook) admitStatement(ctx context.Context, text string, args []sqldriver.NamedValue) bool {
+	if h == nil {
 		return true
 	}
+	values := make([]any, len(args))
+	for i, arg := range args {
+		values[i] = arg.Value
+	}
+	return h.admit(ctx, !isPlain(text, values))
+}
+
+// admit sends all that must precede a statement of the body's, and reports whether that may run. It may not after a
+// failure of the library's statements, since BEGIN or the guard can be among those that were lost.
+func (h *statementHook) admit(ctx context.Context, needsGuard bool) bool {
+	if h == nil {
+		return true
+	}
+	h.noticeEnd()
 	t, conn := h.run.t, h.run.buffer.conn
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -138,18 +54,68 @@ func (h *statementHook) admit(ctx context.Context, needsGuard bool) bool {
 		t.needGuard()
 	}
 	h.run.flush(ctx)
-	if needsGuard && t.broken == nil {
-		h.isArmed.Store(true)
-	}
+	h.isArmed = h.isArmed || needsGuard && t.broken == nil
 	return t.broken == nil
 }
 
-// cancelUnless is how a tracer refuses a statement: pgx sends nothing for a context that has ended.
-func cancelUnless(ctx context.Context, mayRun bool) context.Context {
-	if mayRun {
-		return ctx
+// noticeEnd blows the fuse if the body has ended its transaction. Each use of the connection calls it first, since the
+// result of a query can arrive as late as the closing of its rows.
+func (h *statementHook) noticeEnd() {
+	if h != nil && h.isArmed && h.run.buffer.conn.PgConn().TxStatus() == 'I' {
+		h.run.t.body.fuse.blown.Store(true)
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	cancel()
-	return ctx
+}
+
+// A localTx is a transaction for which the driver has sent nothing: the run begins and ends the server's. If the body
+// ends it, it does what pgx's would do, and so meets the guard.
+type localTx struct{ hook *statementHook }
+
+// Commit implements [sqldriver.Tx].
+func (tx localTx) Commit() error { return tx.end("COMMIT") }
+
+// Rollback implements [sqldriver.Tx].
+func (tx localTx) Rollback() error { return tx.end("ROLLBACK") }
+
+// end never returns [sqldriver.ErrBadConn]. database/sql would return the connection to the pool while the run uses it.
+func (tx localTx) end(command string) (err error) {
+	if tx.hook.isDetached.Load() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), rollbackTimeout)
+	defer cancel()
+	conn := tx.hook.run.buffer.conn
+	defer func() {
+		if err != nil && conn.PgConn().TxStatus() != 'I' {
+			_ = conn.Close(ctx) // the body expects that its locks are free
+		}
+	}()
+	if !tx.hook.admit(ctx, true) {
+		return pgx.ErrTxClosed
+	}
+	tag, err := conn.Exec(ctx, command)
+	if err == nil && tag.String() != command {
+		return pgx.ErrTxCommitRollback
+	}
+	return err
+}
+
+// A begunTx is a transaction that pgx's driver has begun. If a body ends it, that meets the guard, too.
+type begunTx struct {
+	sqldriver.Tx
+	conn *driverConn
+}
+
+// Commit implements [sqldriver.Tx].
+func (tx begunTx) Commit() error {
+	if !tx.conn.hook.admit(context.Background(), true) {
+		_ = tx.Tx.Rollback()
+		return pgx.ErrTxClosed
+	}
+	return tx.Tx.Commit()
+}
+
+// Rollback implements [sqldriver.Tx].
+func (tx begunTx) Rollback() error {
+	tx.conn.hook.admit(context.Background(), true) // a rollback is harmless in any case
+	return tx.Tx.Rollback()
 }

@@ -5,28 +5,44 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-// onEachHandle runs a test on an application without rows, with pgx's driver and with a wrapper around it. The store has
-// recorded jobs of the kind "ship" before, so it defers their inserts.
+// onEachHandle is [onHookedHandles] that also has a handle of pgx's own, on the slow path.
 func onEachHandle(t *testing.T, tracer pgx.QueryTracer, test func(*testing.T, application)) {
+	onHandles(t, tracer, true, test)
+}
+
+// onHookedHandles runs a test on an application without rows, with the store's connector and with a wrapper around it.
+// The store has recorded jobs of the kind "ship" before, so it defers their inserts.
+func onHookedHandles(t *testing.T, tracer pgx.QueryTracer, test func(*testing.T, application)) {
+	onHandles(t, tracer, false, test)
+}
+
+func onHandles(t *testing.T, tracer pgx.QueryTracer, hasSlowPath bool, test func(*testing.T, application)) {
 	dsn := suiteDatabase(t, serverDSN(t))
 	app := openApplication(t, dsn, postgres.Options{BusyTimeout: patience})
-	config, err := pgx.ParseConfig(dsn)
+	config, err := pgxpool.ParseConfig(dsn)
 	require.NoError(t, err)
-	config.Tracer = tracer
-	onPlainAndWrapped(t, stdlib.GetConnector(*config), func(t *testing.T, db *sql.DB, _ bool) {
+	config.ConnConfig.Tracer = tracer
+	pool, err := pgxpool.NewWithConfig(t.Context(), config)
+	require.NoError(t, err)
+	defer pool.Close()
+	run := func(t *testing.T, db *sql.DB, _ bool) {
+		pool.Reset() // so that each handle prepares its statements
 		for n := range 3 {
 			require.NoError(t, errorOf(once.Do(t.Context(), app.Store, sale(fmt.Sprint("early", n)), func(ctx context.Context, tx *postgres.Tx) (int, error) {
 				return 0, tx.Record(ctx, "ship", fmt.Sprint("early", n), 1)
@@ -37,7 +53,15 @@ func onEachHandle(t *testing.T, tracer pgx.QueryTracer, test func(*testing.T, ap
 		require.NoError(t, err)
 		app.ForgetGuardNeed()
 		test(t, application{app.Store, db})
-	})
+	}
+	onPlainAndWrapped(t, pool, run)
+	if hasSlowPath {
+		t.Run("slow path", func(t *testing.T) {
+			db := stdlib.OpenDB(*config.ConnConfig)
+			defer func() { assert.NoError(t, db.Close()) }()
+			run(t, db, false)
+		})
+	}
 }
 
 func (a application) handleOnSQL(t *testing.T, id string, handle func(context.Context, *postgres.SQLTx) error) error {
@@ -119,12 +143,57 @@ func testLateGuardOnSQL(t *testing.T, app application) {
 	}
 }
 
-// It is not parallel, because it changes all stores.
-func TestOnSQLKeepsItsGuaranteesWithoutTheHook(t *testing.T) {
-	defer postgres.HideTracerField()()
+// The slow path holds a write back only beside open rows. The body's statements can overtake it then.
+func TestWriteBesideOpenRowsOnSQLFollowsItsSavepoint(t *testing.T) {
+	parallel(t)
 	onEachHandle(t, nil, func(t *testing.T, app application) {
-		testLateGuardOnSQL(t, app)
-		testStatementsFollowRequests(t, app)
+		send := func(last string) error {
+			return app.OnSQL(app.db).InTx(t.Context(), func(ctx context.Context, tx *postgres.SQLTx) error {
+				require.NoError(t, errorOf(tx.SQL.ExecContext(ctx, "SAVEPOINT mine")))
+				rows, err := tx.SQL.QueryContext(ctx, "SELECT generate_series(1, 3)") //nolint:rowserrcheck // none is read
+				require.NoError(t, err)
+				require.NoError(t, relay.Send(ctx, tx, relay.Message{Kind: "placed"}))
+				require.NoError(t, rows.Close())
+				return errorOf(tx.SQL.ExecContext(ctx, last))
+			})
+		}
+		before := app.count(t, "outbox")
+		if err := send("ROLLBACK TO mine"); strings.HasSuffix(t.Name(), "slow_path") {
+			require.ErrorAs(t, err, new(*store.StatementError))
+		} else {
+			require.NoError(t, err)
+		}
+		assert.Equal(t, before, app.count(t, "outbox"))
+		require.NoError(t, send("RELEASE mine"))
+		assert.Equal(t, before+1, app.count(t, "outbox"))
+	})
+}
+
+// A panicker is a tracer that panics inside a request, as other code of the user's can.
+type panicker struct {
+	statementCounter
+	isArmed bool
+}
+
+func (p *panicker) TraceBatchStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceBatchStartData) context.Context {
+	if p.isArmed {
+		p.isArmed = false
+		panic("mine")
+	}
+	return ctx
+}
+
+func TestPanicInARequestOnSQLFreesTheConnection(t *testing.T) {
+	parallel(t)
+	tracer := &panicker{}
+	onEachHandle(t, tracer, func(t *testing.T, app application) {
+		assert.PanicsWithValue(t, "mine", func() {
+			_ = app.OnSQL(app.db).InTx(t.Context(), func(ctx context.Context, tx *postgres.SQLTx) error {
+				tracer.isArmed = true
+				return errorOf(tx.LockMessage(ctx, once.Key{Handler: "sell", ID: "1"}))
+			})
+		})
+		assert.Zero(t, app.db.Stats().InUse)
 	})
 }
 
@@ -149,7 +218,7 @@ func TestConflictOfADeferredJobReachesTheHandlerOnSQL(t *testing.T) {
 func TestNoStatementOnSQLRunsAfterTheFirstRequestHasFailed(t *testing.T) {
 	parallel(t)
 	tracer := &batchCanceller{}
-	onEachHandle(t, tracer, func(t *testing.T, app application) {
+	onHookedHandles(t, tracer, func(t *testing.T, app application) {
 		err := app.OnSQL(app.db).InTx(t.Context(), func(ctx context.Context, tx *postgres.SQLTx) error {
 			request, cancel := context.WithCancel(ctx)
 			defer cancel()
@@ -239,7 +308,7 @@ func TestTracerOnSQLCanRunStatements(t *testing.T) {
 // The trace of the protocol formats each value that is sent or received.
 func TestStatementWithoutParametersOnSQLStartsNoTrace(t *testing.T) {
 	parallel(t)
-	onEachHandle(t, nil, func(t *testing.T, app application) {
+	onHookedHandles(t, nil, func(t *testing.T, app application) {
 		require.NoError(t, app.handleOnSQL(t, "1", func(ctx context.Context, tx *postgres.SQLTx) error {
 			_, err := tx.SQL.ExecContext(ctx, insertSale)
 			assert.False(t, tx.TracesProtocol())
@@ -261,7 +330,7 @@ func TestTransactionOnSQLEndsWithItsBody(t *testing.T) {
 			require.ErrorIs(t, errorOf(kept.ExecContext(t.Context(), insertSaleOf, 2)), sql.ErrTxDone)
 		}
 		assert.Equal(t, 1, app.count(t, "sales"))
-		assert.Equal(t, 1, app.db.Stats().OpenConnections)
+		assert.Zero(t, app.db.Stats().InUse)
 	})
 }
 

@@ -10,35 +10,31 @@ import (
 	"github.com/countersign/countersign/internal/port/handlertx"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
-	"github.com/countersign/countersign/store/postgres/internal/unexported"
 	"github.com/jackc/pgx/v5"
 )
 
 // # A handler's transaction on pgx's driver of database/sql
 //
-// A run takes the steps of intx.go on the *pgx.Conn inside the driver's connection, and so needs the same round trips. The body must
-// get a *sql.Tx of the user's own handle, because that refuses the prepared statements of any other. This has two consequences:
+// A run takes the steps of intx.go on the *pgx.Conn inside the driver's connection. The body must get a *sql.Tx of the
+// user's own handle, because that refuses the prepared statements of any other. On a handle from [OpenDB], the run still
+// needs no more round trips than one of [Store.InTx]:
 //
-//   - The body's statements don't pass through a type of this package. A [statementHook] sees each before pgx sends it. As
-//     [bodyTx] does, it first sends what is pending, and sets the guard if the statement could end the transaction.
-//   - database/sql would send BEGIN and COMMIT in round trips of their own. So its transaction is only a local one: see
-//     [unexported.BeginLocally]. A wrapper around the driver may act on BeginTx and Commit, so there it is a real one, and costs two more.
+//   - A [statementHook] sees each statement of the body before pgx sends it. As [bodyTx] does, it first sends what is
+//     pending, and sets the guard if the statement could end the transaction.
+//   - database/sql would send BEGIN and COMMIT in round trips of their own. So its transaction is only a [localTx]. A
+//     wrapper around the driver may act on BeginTx and Commit, so there it is a real one, and costs two more.
 //
-// Both need a private field, of pgx and of database/sql. If a release changes one, runs lose no guarantee and only take more
-// round trips: see package unexported.
+// On any other handle of pgx's driver, the run can't see the body's statements. It takes the slow path: it sets the guard
+// and arms the [fuse] before the body, and sends each request at once.
 
 // noteSlowPath logs once in a process that transactions take those round trips.
 var noteSlowPath = sync.OnceFunc(func() {
-	slog.Info("postgres: transactions on database/sql take extra round trips, because pgx's driver is wrapped, or this version of Go or pgx is unknown")
+	slog.Info("postgres: transactions on database/sql take extra round trips, because the handle is not from postgres.OpenDB")
 })
 
-// attemptOnPGX is [SQLStore.attempt] on pgx's driver. conn is inside of pooled.
-func (d SQLStore) attemptOnPGX(ctx context.Context, pooled *sql.Conn, conn *pgx.Conn, runs *retryState, body func(context.Context, *SQLTx) error) (repeat bool, err error) {
-	driverLock := unexported.DriverLock(pooled) // Raw would hang after a panic
-	if driverLock == nil {
-		noteSlowPath()
-		return d.attemptOnAnyDriver(ctx, pooled, runs, body)
-	}
+// attemptOnPGX is [SQLStore.attempt] on pgx's driver. inside is that of pooled.
+func (d SQLStore) attemptOnPGX(ctx context.Context, pooled *sql.Conn, inside pgxDriverConn, runs *retryState, body func(context.Context, *SQLTx) error) (repeat bool, err error) {
+	conn := inside.conn
 	s := d.store
 	level, err := s.bodyLevel(ctx, conn)
 	if err != nil {
@@ -46,17 +42,25 @@ func (d SQLStore) attemptOnPGX(ctx context.Context, pooled *sql.Conn, conn *pgx.
 		return isConnectionLost(err), err
 	}
 	t, buffer := s.newBody(conn, runs)
-	t.driverLock = driverLock
-	run := &sqlRun{t: t, buffer: buffer, pooled: pooled}
-	if err := run.begin(ctx, level); err != nil {
+	run := &sqlRun{t: t, buffer: buffer, own: inside.own, lock: driverLock{pooled: pooled}}
+	t.driverLock = &run.lock
+	defer run.lock.end()
+	if inside.own != nil {
+		run.hook = &statementHook{run: run}
+		run.lock.hook = run.hook
+	}
+	if inside.own != nil && !inside.isWrapped {
+		err = run.beginLocally(level)
+	} else {
+		err = run.beginThroughDriver(ctx, level)
+	}
+	if err != nil {
 		return isConnectionLost(err), err
 	}
 	defer run.rollback() // if it is not committed: the body failed or panicked
-	if run.hook = installHook(run); run.hook == nil {
-		run.stopBuffering(ctx)
-	}
-	if run.local == nil || run.hook == nil {
+	if run.hook == nil {
 		noteSlowPath()
+		run.stopBuffering(ctx)
 	}
 	if t.broken != nil {
 		return isConnectionLost(t.broken) || isConflict(t.body.failed), t.broken
@@ -70,36 +74,43 @@ func (d SQLStore) attemptOnPGX(ctx context.Context, pooled *sql.Conn, conn *pgx.
 
 // A sqlRun is one run of a body on pgx's driver.
 //
-// database/sql holds the lock of pooled during each call of the driver, also when it closes rows in the background. Whoever
-// needs that lock and t.mu takes them in this order. Requests do, so that they take turns with the statements of other goroutines.
+// Whoever needs lock and t.mu takes them in this order. Requests do, so that they take turns with the statements of other
+// goroutines.
 type sqlRun struct {
 	t      *Tx
 	buffer *bufferedSession
-	pooled *sql.Conn
-	tx     *sql.Tx             // of the body
-	local  *unexported.LocalTx // the driver's side of tx, if that is a local one; otherwise nil
-	begun  *sqlTransaction     // tx, if the driver has sent BEGIN; otherwise nil
-	hook   *statementHook      // nil unless it is installed
+	lock   driverLock
+	own    *driverConn     // nil on the slow path
+	hook   *statementHook  // nil on the slow path
+	tx     *sql.Tx         // of the body
+	begun  *sqlTransaction // tx, if the driver has sent BEGIN; otherwise nil
 }
 
-// locked calls f while database/sql does not use the connection, unless it has closed it.
-func (r *sqlRun) locked(f func()) {
-	_ = r.pooled.Raw(func(any) error {
-		f()
-		return nil
-	})
-}
-
-// begin begins the transaction of database/sql, and queues the first statements.
-func (r *sqlRun) begin(ctx context.Context, level pgx.TxIsoLevel) (err error) {
-	if r.tx, r.local = unexported.BeginLocally(r.pooled, rollbackTimeout); r.local != nil {
-		r.t.queueSetUp(r.buffer, beginAt(level))
-		return nil
+// setHook installs the hook, or removes it for nil.
+func (r *sqlRun) setHook(hook *statementHook) {
+	if r.own != nil {
+		r.lock.do(func() { r.own.hook = hook })
 	}
-	if r.begun, err = beginSQL(ctx, r.pooled, level); err != nil {
+}
+
+// beginLocally begins a transaction of database/sql that sends nothing, and queues BEGIN and the first statements.
+func (r *sqlRun) beginLocally(level pgx.TxIsoLevel) (err error) {
+	r.setHook(r.hook)
+	if r.tx, err = r.lock.pooled.BeginTx(context.Background(), nil); err != nil {
+		r.setHook(nil)
+		return wrap(err, 0)
+	}
+	r.t.queueSetUp(r.buffer, beginAt(level))
+	return nil
+}
+
+// beginThroughDriver lets the driver send BEGIN, and queues the first statements.
+func (r *sqlRun) beginThroughDriver(ctx context.Context, level pgx.TxIsoLevel) (err error) {
+	if r.begun, err = beginSQL(ctx, r.lock.pooled, level); err != nil {
 		return err
 	}
 	r.tx = r.begun.Tx
+	r.setHook(r.hook)
 	r.t.queueSetUp(r.buffer)
 	r.buffer.hasSent = true
 	r.buffer.session = &begunSession{session: r.buffer.session, store: r.t.store, conn: r.buffer.conn}
@@ -110,7 +121,7 @@ func (r *sqlRun) begin(ctx context.Context, level pgx.TxIsoLevel) (err error) {
 func (r *sqlRun) stopBuffering(ctx context.Context) {
 	r.t.needGuard()
 	r.flush(ctx)
-	r.t.s = r.buffer.session
+	r.buffer.isEager = true
 	r.t.body.fuse.arm(r.buffer.conn)
 }
 
@@ -132,18 +143,14 @@ func (r *sqlRun) call(ctx context.Context, body func(context.Context, *SQLTx) er
 	t := r.t
 	defer func() {
 		t.end()
-		r.locked(func() { t.body.fuse.disarm(r.buffer.conn) })
+		r.lock.do(func() { t.body.fuse.disarm(r.buffer.conn) })
 	}()
-	tx := &SQLTx{Tx: t, SQL: r.tx}
-	if r.hook != nil {
-		tx.savepointCarrier = handlertx.CarrySavepoints(r)
-	}
-	return body(ctx, tx)
+	return body(ctx, &SQLTx{Tx: t, SQL: r.tx, savepointCarrier: handlertx.CarrySavepoints(r)})
 }
 
 // commit is the step of [bodySteps].
 func (r *sqlRun) commit(ctx context.Context, release *pgsql.Statement) error {
-	if r.local == nil {
+	if r.begun != nil {
 		return r.commitThroughDriver(ctx, release)
 	}
 	if !r.endLocally() {
@@ -155,6 +162,9 @@ func (r *sqlRun) commit(ctx context.Context, release *pgsql.Statement) error {
 // commitThroughDriver commits a transaction that the driver has begun.
 func (r *sqlRun) commitThroughDriver(ctx context.Context, release *pgsql.Statement) error {
 	t, conn := r.t, r.buffer.conn
+	if t.body.fuse.hasLostOrder.Load() {
+		return errRollbackAfterOpenRows
+	}
 	ctx, cancel := patient(ctx)
 	defer cancel()
 	var state sessionState
@@ -167,7 +177,7 @@ func (r *sqlRun) commitThroughDriver(ctx context.Context, release *pgsql.Stateme
 		return lostConnection(err)
 	}
 	release.Done = true // also if there is no guard to release
-	r.removeHook()
+	r.setHook(nil)
 	if state.hasStandby {
 		// The chain leaves an empty transaction for database/sql.
 		if _, err := t.store.commitOnStandby(ctx, conn, state.server, string(t.neededWAL())+"; COMMIT AND CHAIN"); err != nil {
@@ -183,8 +193,8 @@ func (r *sqlRun) commitThroughDriver(ctx context.Context, release *pgsql.Stateme
 
 // rollback is the step of [bodySteps]. It does nothing after a commit.
 func (r *sqlRun) rollback() (isUsable bool) {
-	if r.local == nil {
-		r.removeHook()
+	if r.begun != nil {
+		r.setHook(nil)
 		return r.begun.end()
 	}
 	r.endLocally()
@@ -195,17 +205,10 @@ func (r *sqlRun) rollback() (isUsable bool) {
 // endLocally takes the connection back from the body's *sql.Tx, and sends no end to the server. It reports whether
 // that was still open.
 func (r *sqlRun) endLocally() (wasOpen bool) {
-	r.local.Detach()
+	r.hook.isDetached.Store(true)
 	wasOpen = r.tx.Commit() == nil // it waits for calls that are under way, and closes rows and statements
-	r.removeHook()
+	r.setHook(nil)
 	return wasOpen
-}
-
-func (r *sqlRun) removeHook() {
-	if r.hook != nil {
-		r.hook.remove()
-		r.hook = nil
-	}
 }
 
 // A begunSession is for a transaction that the driver has begun. Its first run brings the limit for waits, so preparing that

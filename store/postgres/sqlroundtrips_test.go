@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/postgres"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -23,23 +24,40 @@ import (
 // A wrappingConnector wraps pgx's connections as a tracing driver does.
 type wrappingConnector struct{ sqldriver.Connector }
 
-type wrappedConn struct{ *stdlib.Conn }
+// A fullConn has the methods of pgx's driver that a wrapper passes on.
+type fullConn interface {
+	sqldriver.Conn
+	sqldriver.ConnBeginTx
+	sqldriver.ConnPrepareContext
+	sqldriver.ExecerContext
+	sqldriver.QueryerContext
+	sqldriver.NamedValueChecker
+	sqldriver.SessionResetter
+}
 
-func (c wrappedConn) Raw() sqldriver.Conn { return c.Conn }
+type wrappedConn struct{ fullConn }
+
+func (c wrappedConn) Raw() sqldriver.Conn { return c.fullConn }
 
 func (c wrappingConnector) Connect(ctx context.Context) (sqldriver.Conn, error) {
 	conn, err := c.Connector.Connect(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return wrappedConn{conn.(*stdlib.Conn)}, nil
+	return wrappedConn{conn.(fullConn)}, nil
 }
 
-// onPlainAndWrapped runs a test with pgx's driver, and with a wrapper around it.
-func onPlainAndWrapped(t *testing.T, connector sqldriver.Connector, test func(t *testing.T, db *sql.DB, isWrapped bool)) {
-	for name, connector := range map[string]sqldriver.Connector{"plain": connector, "wrapped": wrappingConnector{connector}} {
+// withoutIdle opens a handle on a connector that has a pool.
+func withoutIdle(connector sqldriver.Connector) *sql.DB {
+	db := sql.OpenDB(connector)
+	db.SetMaxIdleConns(0)
+	return db
+}
+
+// onPlainAndWrapped runs a test with the store's connector, and with a wrapper around it.
+func onPlainAndWrapped(t *testing.T, pool *pgxpool.Pool, test func(t *testing.T, db *sql.DB, isWrapped bool)) {
+	for name, db := range map[string]*sql.DB{"plain": postgres.OpenDB(pool), "wrapped": withoutIdle(wrappingConnector{postgres.Connector(pool)})} {
 		t.Run(name, func(t *testing.T) {
-			db := sql.OpenDB(connector)
 			defer func() { assert.NoError(t, db.Close()) }()
 			test(t, db, name == "wrapped")
 		})
@@ -69,7 +87,7 @@ func TestPgBouncerAddsNoRoundTripsOnSQL(t *testing.T) {
 
 func testRoundTripsOnSQL(t *testing.T, dsn string) {
 	s := openCounted(t, dsn, "")
-	onPlainAndWrapped(t, stdlib.GetPoolConnector(s.Pool()), func(t *testing.T, handle *sql.DB, isWrapped bool) {
+	onPlainAndWrapped(t, s.Pool(), func(t *testing.T, handle *sql.DB, isWrapped bool) {
 		db := s.OnSQL(handle)
 		ofDriver := 0 // BEGIN and COMMIT
 		if isWrapped {
@@ -89,6 +107,12 @@ func testRoundTripsOnSQL(t *testing.T, dsn string) {
 			}
 			return sellAndShip(ctx, tx)
 		}), "with a read")
+		prepared, err := handle.PrepareContext(t.Context(), insertSaleOf)
+		require.NoError(t, err)
+		defer func() { assert.NoError(t, prepared.Close()) }()
+		assert.Equal(t, 3, count("prepared", func(ctx context.Context, tx *postgres.SQLTx) (int, error) {
+			return 0, errorOf(tx.SQL.StmtContext(ctx, prepared).ExecContext(ctx, 1)) //nolint:sqlclosecheck // with the transaction
+		}), "with a prepared statement")
 		jobs := 0
 		assert.Equal(t, 3, count("guarded", func(ctx context.Context, tx *postgres.SQLTx) (int, error) {
 			if _, err := tx.SQL.ExecContext(ctx, insertSale); err != nil {
@@ -113,12 +137,38 @@ func testRoundTripsOnSQL(t *testing.T, dsn string) {
 	})
 }
 
+// On pgx, a caller's Commit reports a rollback. So the store needs neither the transaction's id nor its outcome.
+func TestRoundTripsOfACallersTransactionOnSQL(t *testing.T) {
+	parallel(t)
+	s := openCounted(t, suiteDatabase(t, serverDSN(t)), "")
+	count := func(db *sql.DB) int {
+		defer func() { assert.NoError(t, db.Close()) }()
+		return s.roundTrips(t, func(n int) error {
+			own, err := db.BeginTx(t.Context(), nil)
+			require.NoError(t, err)
+			tx := s.TxSQL(own)
+			result, err := once.In(t.Context(), tx, sale(fmt.Sprintf("%p-%d", db, n)), func(ctx context.Context) (int, error) {
+				return 0, errorOf(own.ExecContext(ctx, insertSaleOf, n))
+			})
+			require.NoError(t, err)
+			require.NoError(t, own.Commit())
+			assert.False(t, tx.AsksForOutcome())
+			tx.Committed()
+			assert.True(t, result.AckSafe())
+			return nil
+		})
+	}
+	own, other := postgres.OpenDB(s.Pool()), stdlib.OpenDBFromPool(s.Pool())
+	assert.Equal(t, 14, count(own))
+	assert.Equal(t, 14, count(other))
+}
+
 // This is the transaction of occurrence.HandleTx.
 func TestRoundTripsOfACompletionOnSQL(t *testing.T) {
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	s := openCountedWith(t, dsn, "", &dayClock{}) // it stands still, so no lease ends
-	db := stdlib.OpenDBFromPool(s.Pool())
+	db := postgres.OpenDB(s.Pool())
 	defer func() { assert.NoError(t, db.Close()) }()
 	require.NoError(t, occurrence.Configure(t.Context(), s, occurrence.ConfigureTrigger{Trigger: "ship", LiveLeases: countedCalls}))
 	for n := range countedCalls {

@@ -20,9 +20,12 @@ type writeSavepoint struct {
 	lackedGuard bool // when it was set
 }
 
-// Savepoint implements [handlertx.Savepoints].
+// Savepoint implements [handlertx.Savepoints]. The slow path can't hold a statement back, so it returns nil.
 func (r *sqlRun) Savepoint() (p handlertx.Savepoint) {
-	r.locked(func() {
+	if r.hook == nil {
+		return nil
+	}
+	r.lock.do(func() {
 		r.t.mu.Lock()
 		defer r.t.mu.Unlock()
 		if r.hold("SAVEPOINT " + writeSavepointName) {
@@ -34,7 +37,7 @@ func (r *sqlRun) Savepoint() (p handlertx.Savepoint) {
 
 // IsBusy reports whether the connection has an unfinished result. Package csgorm looks for this method.
 func (r *sqlRun) IsBusy() (isBusy bool) {
-	r.locked(func() { isBusy = r.buffer.conn.PgConn().IsBusy() })
+	r.lock.do(func() { isBusy = r.buffer.conn.PgConn().IsBusy() })
 	return isBusy
 }
 
@@ -61,11 +64,9 @@ func (r *sqlRun) send(ctx context.Context, text string) error {
 
 // Release implements [handlertx.Savepoint].
 func (p writeSavepoint) Release(ctx context.Context) error {
-	return p.run.pooled.Raw(func(any) error {
-		p.run.t.mu.Lock()
-		defer p.run.t.mu.Unlock()
-		return p.release(ctx)
-	})
+	p.run.t.lock()
+	defer p.run.t.unlock()
+	return p.release(ctx)
 }
 
 func (p writeSavepoint) release(ctx context.Context) error {
@@ -78,14 +79,12 @@ func (p writeSavepoint) release(ctx context.Context) error {
 
 // Rollback implements [handlertx.Savepoint].
 func (p writeSavepoint) Rollback(ctx context.Context) error {
-	return p.run.pooled.Raw(func(any) error {
-		t := p.run.t
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		if err := p.run.send(ctx, rollbackToSavepoint+writeSavepointName); err != nil {
-			return err
-		}
-		t.body.lacksGuard = p.lackedGuard // the rollback has closed a cursor that was declared since
-		return p.release(ctx)
-	})
+	t := p.run.t
+	t.lock()
+	defer t.unlock()
+	if err := p.run.send(ctx, rollbackToSavepoint+writeSavepointName); err != nil {
+		return err
+	}
+	t.body.lacksGuard = p.lackedGuard // the rollback has closed a cursor that was declared since
+	return p.release(ctx)
 }

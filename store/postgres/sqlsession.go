@@ -13,19 +13,19 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
-	"github.com/countersign/countersign/store/postgres/internal/unexported"
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
-// These drivers have the server plan each statement anew.
-var keepNoPlans = []string{libPQ, "github.com/uptrace/bun/driver/pgdriver"}
-
 // sqlSession is a session on a transaction of database/sql, a statement at a time. It works with any driver.
-type sqlSession struct{ tx *sql.Tx }
+type sqlSession struct {
+	tx           *sql.Tx
+	keepsNoPlans bool        // see [keepsNoPlans]
+	witness      *pgxWitness // if it is not nil, it goes with the first statement that has arguments
+}
 
 func (s sqlSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
 	needed := pgsql.PlanningOfAll(statements)
-	if needed <= pgsql.NoSortsIfKept && slices.Contains(keepNoPlans, unexported.DriverPackage(s.tx)) { // each change of a setting would be a round trip
+	if needed <= pgsql.NoSortsIfKept && s.keepsNoPlans { // each change of a setting would be a round trip
 		return s.runEach(ctx, statements)
 	}
 	statements = pgsql.WithSettings(statements, needed)
@@ -45,7 +45,7 @@ func (s sqlSession) runEach(ctx context.Context, statements []*pgsql.Statement) 
 			err = s.sendWithNulls(ctx, st)
 		}
 		if err != nil {
-			return explainBusySQL(s.tx, markPartitionRace(st, err))
+			return explainBusySQL(ctx, s.tx, markPartitionRace(st, err))
 		}
 		st.Done = true
 	}
@@ -65,6 +65,10 @@ func (s sqlSession) sendWithNulls(ctx context.Context, st *pgsql.Statement) erro
 }
 
 func (s sqlSession) send(ctx context.Context, st *pgsql.Statement, args []any) (err error) {
+	if s.witness != nil && s.witness.first == nil && len(args) > 0 {
+		s.witness.first = args[0]
+		args[0] = s.witness
+	}
 	if st.Types == nil {
 		_, err := s.tx.ExecContext(ctx, st.Text, args...)
 		return err
@@ -79,11 +83,12 @@ func (s sqlSession) send(ctx context.Context, st *pgsql.Statement, args []any) (
 	for i, t := range st.Types {
 		targets[i] = columnScanner{value: &values[i], kind: t}
 	}
-	if st.Carrier != nil {
-		columns, _ := rows.Columns() // its error is that of rows.Err
-		for len(targets) < len(columns) {
-			targets = append(targets, new(sql.RawBytes))
-		}
+	columns, err := rows.Columns()
+	if err == nil && len(columns) < len(targets) && rows.Err() == nil {
+		return errBesideOpenRows // bun's driver has taken their rest for an earlier answer, so this is not ours
+	}
+	for st.Carrier != nil && len(targets) < len(columns) {
+		targets = append(targets, new(sql.RawBytes))
 	}
 	for rows.Next() {
 		if err := rows.Scan(targets...); err != nil {

@@ -2,7 +2,6 @@ package postgres_test
 
 import (
 	"context"
-	"database/sql"
 	"sync"
 	"testing"
 	"time"
@@ -73,10 +72,13 @@ func TestClusterReportsOnlyWhatTheStandbyHas(t *testing.T) {
 		}
 		return nil
 	}
-	wrapped := application{app.Store, sql.OpenDB(wrappingConnector{stdlib.GetPoolConnector(app.Pool())})}
+	wrapped := application{app.Store, withoutIdle(wrappingConnector{postgres.Connector(app.Pool())})}
+	slow := application{app.Store, stdlib.OpenDBFromPool(app.Pool())}
+	defer func() { assert.NoError(t, slow.db.Close()) }()
 	defer func() { assert.NoError(t, wrapped.db.Close()) }()
 	writes := map[string]func() error{
 		"OnSQL, wrapped": func() error { return wrapped.sellOnSQL(ctx, "wrapped") },
+		"OnSQL, slow":    func() error { return slow.sellOnSQL(ctx, "slow") },
 		"once":           func() error { return sell(ctx, s.Store, "1") },
 		"OnSQL":          func() error { return app.sellOnSQL(ctx, "2") },
 		"refusal": func() error {
@@ -120,7 +122,7 @@ func TestClusterReportsOnlyWhatTheStandbyHas(t *testing.T) {
 	for name, write := range writes {
 		assert.NoError(t, write(), name)
 	}
-	pair.Standby.Await("countersign.sales", 3)
+	pair.Standby.Await("countersign.sales", 4)
 	poll := func() (nextTransaction int64) {
 		for name, read := range reads {
 			require.NoError(t, read(), name)

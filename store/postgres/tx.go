@@ -50,11 +50,11 @@ type Tx struct {
 type txState struct {
 	committed func() // makes AckSafe of the results true; called only when the commit is certain
 	store     *Store
-	s         session   // a *bufferedSession only as long as every statement of the body passes through this package
+	s         session   // a *bufferedSession holds writes back only while this package sees the body's statements
 	conn      *pgx.Conn // of a caller's transaction of pgx; otherwise nil
 	body      *bodyRun  // nil if the transaction is the caller's
 
-	driverLock *sync.Mutex // of database/sql, if requests use its connection directly; otherwise nil
+	driverLock *driverLock // if requests use a connection of database/sql directly; otherwise nil
 
 	mu     sync.Mutex // is held during a whole request, so that the statements of two requests don't mix
 	done   bool       // the body has returned or the transaction has ended; requests get store.ErrTxDone from now on
@@ -98,7 +98,7 @@ func (s *Store) Tx(tx pgx.Tx) *Tx {
 func (s *Store) TxSQL(tx *sql.Tx) *Tx {
 	t := s.join(tx == nil)
 	if t.broken == nil {
-		t.s = callersSession(tx)
+		t.s = &callersSession{sqlSession: sqlSession{tx: tx, witness: &pgxWitness{}}}
 	}
 	return t
 }
@@ -311,7 +311,10 @@ func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Conte
 		return err // refused
 	}
 	t.told = append(t.told, x.told...)
-	if buffer, ok := t.s.(*bufferedSession); ok {
+	if buffer, ok := t.s.(*bufferedSession); ok && (!buffer.isEager || buffer.conn.PgConn().IsBusy()) {
+		if buffer.isEager && len(x.queued) > 0 {
+			t.body.fuse.hasHeldWrites.Store(true)
+		}
 		for _, st := range x.queued {
 			st.Keep() // the caller may use its memory again
 			buffer.hold(t.store.texts, st)

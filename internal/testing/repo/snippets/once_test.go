@@ -17,7 +17,6 @@ import (
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
-	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -98,7 +97,7 @@ func TestOncePostgres(t *testing.T) {
 	db := postgrestest.New(t, "").Open()
 	_, err := db.Pool().Exec(ctx, stockTable)
 	require.NoError(t, err)
-	appDB := stdlib.OpenDB(*db.Pool().Config().ConnConfig)
+	appDB := postgres.OpenDB(db.Pool())
 	defer appDB.Close()
 	order := Order{ID: "order-42", Item: "book"}
 

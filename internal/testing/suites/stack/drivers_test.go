@@ -26,7 +26,7 @@ func message(id string) once.Message { return once.Message{Handler: "place", ID:
 
 func TestDriversPassAcceptance(t *testing.T) {
 	t.Parallel()
-	for _, name := range []string{"otelsql", "wrapped"} { // the recipes have the others
+	for _, name := range []string{"otelsql", "otelsql_on_Connector", "wrapped"} { // the recipes have the others
 		t.Run(name, func(t *testing.T) {
 			runAcceptance(t, drivers[name], func(db *postgres.Store, appDB *sql.DB) consumer {
 				return func(ctx context.Context, msg once.Message, handle acceptance.Handler) (string, error) {

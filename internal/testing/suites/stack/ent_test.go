@@ -43,7 +43,7 @@ func onEnt(db *postgres.Store, appDB *sql.DB) (*ent.Client, func(context.Context
 
 func TestEnt(t *testing.T) {
 	t.Parallel()
-	runAcceptance(t, openPGX, func(db *postgres.Store, appDB *sql.DB) consumer {
+	runRecipe(t, openPGX, func(db *postgres.Store, appDB *sql.DB) consumer {
 		_, consume := onEnt(db, appDB)
 		return func(ctx context.Context, msg once.Message, handle acceptance.Handler) (string, error) {
 			return consume(ctx, msg, func(ctx context.Context, tx *ent.Tx) (string, error) {

@@ -118,7 +118,7 @@ func TestDriversReportAnUnknownOutcome(t *testing.T) {
 		require.NoError(t, err)
 		defer proxy.Close()
 		dsn.Host = proxy.Addr()
-		if path.Base(t.Name()) == "pgx" { // there COMMIT is part of a batch, and its text would be sent ahead to be prepared
+		if path.Base(t.Name()) == "OpenDB" { // there COMMIT is part of a batch, and its text would be sent ahead to be prepared
 			dsn.RawQuery += "&default_query_exec_mode=exec"
 		}
 		runs := 0

@@ -44,7 +44,7 @@ func TestSQLCOnPGX(t *testing.T) {
 
 func TestSQLCOnSQL(t *testing.T) {
 	t.Parallel()
-	runAcceptance(t, openPGX, func(db *postgres.Store, appDB *sql.DB) consumer {
+	runRecipe(t, openPGX, func(db *postgres.Store, appDB *sql.DB) consumer {
 		queries := sqlcsql.New(appDB)
 		return func(ctx context.Context, msg once.Message, handle acceptance.Handler) (string, error) {
 			answer, err := once.Do(ctx, db.OnSQL(appDB), msg, func(ctx context.Context, tx *postgres.SQLTx) (string, error) {
@@ -65,7 +65,7 @@ func onSQLX(tx *sqlx.Tx) acceptance.Tx {
 
 func TestSQLX(t *testing.T) {
 	t.Parallel()
-	runAcceptance(t, openPQ, func(db *postgres.Store, handle *sql.DB) consumer {
+	runRecipe(t, openPQ, func(db *postgres.Store, handle *sql.DB) consumer {
 		appDB := sqlx.NewDb(handle, "postgres")
 		sqlx.BindDriver("", sqlx.DOLLAR) // at the start of your program
 		return func(ctx context.Context, msg once.Message, handle acceptance.Handler) (string, error) {
@@ -82,7 +82,7 @@ var errUnconfirmed = errors.New("the commit is not confirmed")
 
 func TestTransactionOfSQLX(t *testing.T) {
 	t.Parallel()
-	runAcceptance(t, openPQ, func(db *postgres.Store, handle *sql.DB) consumer {
+	runRecipe(t, openPQ, func(db *postgres.Store, handle *sql.DB) consumer {
 		appDB := sqlx.NewDb(handle, "postgres")
 		return func(ctx context.Context, msg once.Message, handle acceptance.Handler) (string, error) {
 			tx, err := appDB.BeginTxx(ctx, nil)
@@ -108,7 +108,7 @@ func TestTransactionOfSQLX(t *testing.T) {
 
 func TestBun(t *testing.T) {
 	t.Parallel()
-	runAcceptance(t, openPGDriver, func(db *postgres.Store, handle *sql.DB) consumer {
+	runRecipe(t, openPGDriver, func(db *postgres.Store, handle *sql.DB) consumer {
 		appDB := bun.NewDB(handle, pgdialect.New())
 		return func(ctx context.Context, msg once.Message, handle acceptance.Handler) (string, error) {
 			answer, err := once.Do(ctx, db.OnSQL(appDB.DB), msg, func(ctx context.Context, tx *postgres.SQLTx) (string, error) {
@@ -124,7 +124,7 @@ func TestBun(t *testing.T) {
 
 func TestTransactionOfBun(t *testing.T) {
 	t.Parallel()
-	runAcceptance(t, openPGDriver, func(db *postgres.Store, handle *sql.DB) consumer {
+	runRecipe(t, openPGDriver, func(db *postgres.Store, handle *sql.DB) consumer {
 		appDB := bun.NewDB(handle, pgdialect.New())
 		return func(ctx context.Context, msg once.Message, handle acceptance.Handler) (string, error) {
 			tx, err := appDB.BeginTx(ctx, nil)

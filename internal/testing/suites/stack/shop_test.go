@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 	_ "github.com/lib/pq"
 	"github.com/stretchr/testify/assert"
@@ -37,7 +38,41 @@ func openPGDriver(dsn string) (*sql.DB, error) {
 	return sql.OpenDB(pgdriver.NewConnector(pgdriver.WithDSN(dsn), pgdriver.WithTimeout(patience))), nil
 }
 
-var drivers = map[string]opener{"pgx": openPGX, "otelsql": openOtelSQL, "pq": openPQ, "pgdriver": openPGDriver, "wrapped": openWrapped}
+// A poolOwner is the connector of postgres.OpenDB, whose pool closes with the handle.
+type poolOwner struct {
+	driver.Connector
+	pool *pgxpool.Pool
+}
+
+func (o poolOwner) Close() error {
+	o.pool.Close()
+	return nil
+}
+
+func onOwnPool(open func(driver.Connector) *sql.DB) opener {
+	return func(dsn string) (*sql.DB, error) {
+		pool, err := pgxpool.New(context.Background(), dsn)
+		if err != nil {
+			return nil, err
+		}
+		handle := open(poolOwner{postgres.Connector(pool), pool})
+		handle.SetMaxIdleConns(0)
+		return handle, nil
+	}
+}
+
+var openOurs = onOwnPool(sql.OpenDB)
+
+var drivers = map[string]opener{
+	"OpenDB": openOurs, "otelsql_on_Connector": onOwnPool(func(c driver.Connector) *sql.DB { return otelsql.OpenDB(c) }),
+	"pgx": openPGX, "otelsql": openOtelSQL, "pq": openPQ, "pgdriver": openPGDriver, "wrapped": openWrapped,
+}
+
+// runRecipe runs the recipe of a library on a handle of postgres.OpenDB, and on one of the library's usual driver.
+func runRecipe(t *testing.T, usual opener, start func(db *postgres.Store, handle *sql.DB) consumer) {
+	t.Run("OpenDB", func(t *testing.T) { runAcceptance(t, openOurs, start) })
+	t.Run("usual driver", func(t *testing.T) { runAcceptance(t, usual, start) })
+}
 
 func onEachDriver(t *testing.T, test func(*testing.T, opener)) {
 	t.Parallel()
