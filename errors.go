@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/countersign/countersign/internal/remedy"
+	"github.com/countersign/countersign/internal/errtext"
 )
 
 // The four kinds of error. Each error of this module that a caller can act on
@@ -17,21 +17,21 @@ var (
 	//
 	// Don't reject a delivery for good because of this error alone: a stale fence or an
 	// older release refuse valid deliveries too.
-	ErrRefused = errors.New("countersign: refused")
+	ErrRefused = errtext.New("countersign: refused")
 
 	// ErrConflict means that nothing was written, because another writer was faster.
 	// Load the current state, decide again and retry.
-	ErrConflict = errors.New("countersign: conflict")
+	ErrConflict = errtext.New("countersign: conflict")
 
 	// ErrRetryable means that nothing was written, and that you can repeat the same
 	// request later. For example, the store was busy or full, or the context ended
 	// before the store took the request. Some need an operator, as a missing permission.
-	ErrRetryable = errors.New("countersign: retryable")
+	ErrRetryable = errtext.New("countersign: retryable")
 
 	// ErrUnknownOutcome means that the request may or may not have been committed. If
 	// the request has an identity, repeat it unchanged: the result tells what happened.
 	// For other requests, the error's own documentation says how to find out.
-	ErrUnknownOutcome = errors.New("countersign: unknown outcome")
+	ErrUnknownOutcome = errtext.New("countersign: unknown outcome")
 )
 
 // KindOf returns the one of the four kinds that err matches, or nil.
@@ -58,7 +58,7 @@ func (closed) Is(target error) bool { return target == ErrRetryable }
 
 // ErrMalformed is matched by [*MalformedError] and [*LimitError]. Every store refuses
 // such input, whatever it contains. Both errors also match [ErrRefused].
-var ErrMalformed = errors.New("countersign: malformed")
+var ErrMalformed = errtext.New("countersign: malformed")
 
 // MalformedError says that a value breaks a rule of the contract. It is returned before
 // anything is read or written. It matches [ErrMalformed] and [ErrRefused]. For the usual
@@ -70,7 +70,7 @@ type MalformedError struct {
 
 func (e *MalformedError) Error() string {
 	problem := e.Field + " " + e.Reason
-	return "countersign: " + problem + remedy.Clause(problem)
+	return "countersign: " + problem + errtext.RemedyFor(problem)
 }
 
 // Is reports whether target is the error's kind.
@@ -90,7 +90,7 @@ type LimitError struct {
 
 func (e *LimitError) Error() string {
 	problem := fmt.Sprintf("%s has %d %s, the limit is %d", e.Field, e.Actual, e.Unit, e.Limit)
-	return "countersign: " + problem + remedy.Clause(problem)
+	return "countersign: " + problem + errtext.RemedyFor(problem)
 }
 
 // Is reports whether target is the error's kind.

@@ -1,5 +1,7 @@
 package countersign
 
+import "github.com/countersign/countersign/internal/datasubject"
+
 // A Scope names a queue of work: that of a namespace, or the one that an application shares
 // across all namespaces of an event store. Make it with [Application] or [Namespace.Scope].
 type Scope struct {
@@ -16,7 +18,9 @@ func (n Namespace) Scope() Scope { return Scope{EventStore: n.EventStore, Namesp
 
 // DefaultScope returns the scope that is used where nobody names one: the queue of the namespace
 // "default" in the event store "default".
-func DefaultScope() Scope { return Namespace{EventStore: "default", Name: "default"}.Scope() }
+func DefaultScope() Scope {
+	return Namespace{EventStore: "default", Name: datasubject.DefaultNamespace}.Scope()
+}
 
 // Check returns the first error that [CheckIdentity] finds in the names. A scope has either a
 // namespace or Application.

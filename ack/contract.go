@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/keys"
+	"github.com/countersign/countersign/internal/errtext"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/valid"
 )
@@ -285,7 +286,7 @@ func (c Contract) redactText(text string) string {
 	if c.Redact == nil {
 		return ""
 	}
-	return repeat.ErrorText(c.Redact(repeat.WithoutRequestURLs(text)), MaxReasonBytes)
+	return repeat.ErrorText(c.Redact(errtext.WithoutRequestURLs(text)), MaxReasonBytes)
 }
 
 // pause returns how long to wait after an attempt.

@@ -5,8 +5,8 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign/ack/internal/receiver"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 )

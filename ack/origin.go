@@ -5,14 +5,13 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/datasubject"
-	"github.com/countersign/countersign/internal/tenant"
 )
 
 // withOrigin returns the context for all functions of the user that are called for a delivery. What they record or send has this
 // cause. If the delivery is a job, what they send belongs to its tenant.
 func withOrigin(ctx context.Context, cause countersign.Subject, d Delivery) context.Context {
 	if j := jobOf(d); j != nil {
-		ctx = tenant.NewContext(ctx, j.Scope.Namespace)
+		ctx = datasubject.WithTenant(ctx, j.Scope.Namespace)
 	}
 	return countersign.WithCause(withLabel(ctx, d), cause)
 }
@@ -22,7 +21,7 @@ func withOrigin(ctx context.Context, cause countersign.Subject, d Delivery) cont
 func withLabel(ctx context.Context, d Delivery) context.Context {
 	label := datasubject.Of(ctx)
 	if j := jobOf(d); j != nil {
-		label = tenant.LabelToPassOn(j.Label, j.Scope.EventStore, j.Scope.Namespace)
+		label = datasubject.LabelToPassOn(j.Label, j.Scope.EventStore, j.Scope.Namespace)
 	}
 	if h := heldOf(d); h != nil {
 		return datasubject.WithSlot(ctx, label, &h.dataSubject)

@@ -1,22 +1,23 @@
 package ack
 
 import (
-	"github.com/countersign/countersign/internal/redact"
+	"github.com/countersign/countersign/internal/errtext"
 	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/runner"
 )
 
 // Safe marks an error whose text has no secret and no personal data. That text becomes the reason in the ledger, in a dead letter and in
 // the log, without what is wrapped around it. Of other errors only the type is kept, unless the contract has Redact. Combine it with
 // the other marks, as in Never(Safe(err)). Safe(nil) is nil.
-func Safe(err error) error { return redact.Safe(err) }
+func Safe(err error) error { return errtext.Safe(err) }
 
 // redact returns the text of an error as it can be stored and logged.
 func (c Contract) redact(err error) string {
-	err = redact.Unmarked(err)
+	err = runner.WithoutMarks(err)
 	if c.Redact != nil {
-		return repeat.ErrorText(c.Redact(repeat.WithoutURLSecrets(err)), MaxReasonBytes)
+		return repeat.ErrorText(c.Redact(errtext.WithoutURLSecrets(err)), MaxReasonBytes)
 	}
-	text, _ := redact.Describe(err)
+	text, _ := errtext.Describe(err)
 	return repeat.ErrorText(text, MaxReasonBytes)
 }
 
@@ -28,7 +29,7 @@ func (o Options) errorTextOf(err error, c Contract) string {
 	if !o.StoreErrorText {
 		return ""
 	}
-	text := repeat.WithoutURLSecrets(err)
+	text := errtext.WithoutURLSecrets(err)
 	if c.Redact != nil {
 		text = c.Redact(text)
 	}

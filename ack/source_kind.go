@@ -3,7 +3,7 @@ package ack
 import (
 	"slices"
 
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/deadletter"
 )
 
 // A sender can give two kinds of messages one id and one payload, such as "paid" and "cancelled" of an order. But a

@@ -7,7 +7,7 @@ import (
 
 	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/ack/internal/receiver"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/runner"
 )
 

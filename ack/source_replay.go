@@ -7,7 +7,7 @@ import (
 	"crypto/sha256"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/runner"
 )
 

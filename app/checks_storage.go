@@ -5,8 +5,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/inspect"
 )
 
 // noteForEver tells the store once which records the service keeps on purpose, so that the end of an earlier policy raises no alarm.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/app"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/relay"
 )

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
@@ -47,7 +48,7 @@ func (s *Service) Run(ctx context.Context) error {
 		return err
 	}
 	defer s.refuseLateHandlers()()
-	defer runner.Report(ctx, s.db, port.Duty{}, "")() // Alerts learns of failing writes also without a worker, as in the role Web
+	defer runner.Report(ctx, s.db, registry.Duty{}, "")() // Alerts learns of failing writes also without a worker, as in the role Web
 	settings := runner.Service{StopTimeout: s.options.StopTimeout, Logger: s.options.Logger}
 	intake := newStage(runner.WithService(ctx, settings), &s.failure)
 	handlers := newStage(ctx, &s.failure)

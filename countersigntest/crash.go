@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 )
 
 // CrashFlows checks that the flows of a scenario survive faults. It runs the scenario twice without a fault, and then once for each of

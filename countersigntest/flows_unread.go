@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/occurrence"
 )
 

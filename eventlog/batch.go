@@ -10,7 +10,6 @@ import (
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/internal/tenant"
 )
 
 // A batch is events that one goroutine delivers in order, until one fails or the lease ends. The
@@ -65,8 +64,8 @@ func (b *batch) run(ctx context.Context, events []Recorded) {
 		b.events, b.next = page.Events, page.Next
 		events = b.events
 	}
-	ctx = tenant.NewContext(ctx, b.hold.key().tenant())
-	ofTenant := tenant.LabelToPassOn("", b.hold.key().Sequence.Namespace.EventStore, b.hold.key().tenant())
+	ctx = datasubject.WithTenant(ctx, b.hold.key().tenant())
+	ofTenant := datasubject.LabelToPassOn("", b.hold.key().Sequence.Namespace.EventStore, b.hold.key().tenant())
 	partitionOf := b.hold.key().partitionSubjects()
 	for i := 0; i < len(events); i += b.tried {
 		b.tried = b.pageLength(events[i:])

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -282,7 +283,7 @@ func (o *Observer) Run(ctx context.Context) error {
 	}
 	defer r.end()
 	sequence := o.o.Sequence
-	leave := runner.Report(ctx, o.store, port.Duty{Kind: port.ObserverDuty, Scope: sequence.Namespace.Scope(), Sequence: sequence.Name, Names: []string{o.o.Name}}, "")
+	leave := runner.Report(ctx, o.store, registry.Duty{Kind: registry.ObserverDuty, Scope: sequence.Namespace.Scope(), Sequence: sequence.Name, Names: []string{o.o.Name}}, "")
 	defer leave()
 	var backoff runner.Backoff
 	for {

@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/errtext"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -88,7 +88,7 @@ func (b *batch) pageLength(rest []Recorded) int {
 func (h *hold) repeatSingly(b *batch, rest []Recorded) {
 	first, end := rest[0].Number, rest[b.tried-1].Number+1
 	b.logContext.Bind(h.o.Logger).InfoContext(h.ctx, "observer: a page failed, so its events are delivered one at a time",
-		"number", first, "error", repeat.WithoutURLSecrets(b.err))
+		"number", first, "error", errtext.WithoutURLSecrets(b.err))
 	h.pages.RecordFailure(b.tried)
 	if b.retry == nil {
 		h.singlyBefore = end

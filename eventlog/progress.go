@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errtext"
 	"github.com/countersign/countersign/internal/repeat"
 )
 
@@ -45,7 +46,7 @@ func (h *hold) fail(b *batch, e Recorded, attempt int, err error) {
 		log.ErrorContext(h.ctx, "observer: a partition is quarantined, and its events wait until you act: fix the cause and run countersign retry",
 			"subject", subject, "number", e.Number, "attempt", attempt, "error", err)
 	}
-	h.changed[e.Source] = PartitionProgress{Source: e.Source, From: e.Number, Failed: true, Error: repeat.WithoutURLSecrets(err), Attempt: attempt, Outage: isOutage}
+	h.changed[e.Source] = PartitionProgress{Source: e.Source, From: e.Number, Failed: true, Error: errtext.WithoutURLSecrets(err), Attempt: attempt, Outage: isOutage}
 }
 
 // passOver sets the source of an event aside. The event is the first that was not handled.

@@ -6,7 +6,7 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/untyped"
 )
 

@@ -7,8 +7,9 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errtext"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
@@ -78,7 +79,7 @@ func failureOf(err error) *flowstore.Failure {
 // textOf returns the text of an error for the store and the log. The URL of a failed request can have a token, so it
 // keeps only its scheme and host. Other links stay whole.
 func textOf(err error) string {
-	return repeat.ErrorText(repeat.WithoutURLSecrets(err), occurrence.MaxErrorBytes)
+	return repeat.ErrorText(errtext.WithoutURLSecrets(err), occurrence.MaxErrorBytes)
 }
 
 // appendNames appends the names of the declared errors in the tree of err.

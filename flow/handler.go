@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/errorgroup"
+	"github.com/countersign/countersign/internal/errtext"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port/flowstore"
-	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 )
@@ -39,7 +39,7 @@ func (f *Run) callHandler(input []byte) returned {
 		r := returned{fault: "its handler has ended its goroutine"}
 		defer func() {
 			if p := recover(); p != nil {
-				text := repeat.WithoutRequestURLs(errorgroup.DescribePanic(p, debug.Stack()))
+				text := errtext.WithoutRequestURLs(errorgroup.DescribePanic(p, debug.Stack()))
 				r = returned{fault: "its handler has panicked: " + text}
 			}
 			if r.fault != "" {

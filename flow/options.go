@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port/flowstore"
 )
 
 // After a restore, the ledger lacks the calls that were made since the backup. But a call's key derives from its flow and its step, so

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/occurrence"

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 )
 
 // noteClosing decides whether a wait closes its signal, and holds the flow if another one has closed it.

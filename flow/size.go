@@ -3,7 +3,7 @@ package flow
 import (
 	"fmt"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 )
 
 // This file is about the limits of a round.

@@ -3,7 +3,7 @@ package flow
 import (
 	"time"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 )
 
 // Sleep lets the flow wait, by the store's clock. The time is fixed when the sleep begins.

@@ -7,8 +7,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/runner"
 )
 

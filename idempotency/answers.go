@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/once"
 )

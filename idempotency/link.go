@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign/internal/datasubject"
-	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/once"
 )
 

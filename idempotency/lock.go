@@ -5,8 +5,8 @@ import (
 	"context"
 	"slices"
 
+	"github.com/countersign/countersign/internal/messagelock"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/messagelock"
 	"github.com/countersign/countersign/once"
 )
 

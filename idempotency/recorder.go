@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/once"
 )
 

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -57,7 +58,7 @@ type Monitor struct {
 	storage *reading[ops.Storage]
 	limits  *reading[[]ops.NamedLimit]
 
-	processes port.Processes // nil unless the store is built on the engine
+	processes registry.Processes // nil unless the store is built on the engine
 
 	store        Store
 	interval     time.Duration

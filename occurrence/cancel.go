@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/jobhost"
 )
 
 // watchCancellations stops the handlers of cancelled jobs, until the run ends.

@@ -3,7 +3,7 @@ package occurrence
 import (
 	"time"
 
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/jobhost"
 )
 
 // minRateBacklog is how many jobs must wait for a rate limit before a drain warns. Fewer are a peak, which the next

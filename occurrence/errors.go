@@ -6,7 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/errkind"
-	"github.com/countersign/countersign/internal/remedy"
+	"github.com/countersign/countersign/internal/errtext"
 )
 
 // UnknownTriggerError says that the trigger is not registered in the event store. Nothing was recorded. A job kind from [Define] needs no
@@ -60,7 +60,7 @@ func (e *PayloadInvalidError) Error() string {
 		fmt.Fprintf(&b, "; at %.80q: %s", v.Pointer, v.Message)
 	}
 	if len(e.Violations) > 0 {
-		b.WriteString(remedy.Clause(e.Violations[0].Message))
+		b.WriteString(errtext.RemedyFor(e.Violations[0].Message))
 	}
 	return b.String()
 }

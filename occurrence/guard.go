@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/jobhost"
 )
 
 // errAbsent is in the cause of a handler that a [jobhost.Guard] has interrupted.

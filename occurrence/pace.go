@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/jobhost"
 )
 
 const (

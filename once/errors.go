@@ -7,8 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/errkind"
-	"github.com/countersign/countersign/internal/remedy"
-	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/errtext"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -126,7 +125,7 @@ func Refuse(err error) error {
 const maxReasonBytes = 4096
 
 func reasonOf(err error) []byte {
-	reason := strings.ToValidUTF8(repeat.WithoutURLSecrets(err), "\uFFFD")
+	reason := strings.ToValidUTF8(errtext.WithoutURLSecrets(err), "\uFFFD")
 	if len(reason) > maxReasonBytes {
 		reason = strings.ToValidUTF8(reason[:maxReasonBytes], "")
 	}
@@ -165,7 +164,7 @@ func IsDeadLetter(err error) bool {
 type UsageError struct{ Reason string }
 
 func (e *UsageError) Error() string {
-	return "once: Do was called wrongly: " + e.Reason + remedy.Clause(e.Reason)
+	return "once: Do was called wrongly: " + e.Reason + errtext.RemedyFor(e.Reason)
 }
 
 // Is reports whether target is the error's kind.

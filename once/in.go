@@ -7,7 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/savepoint"
+	"github.com/countersign/countersign/internal/savepoint"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/store/driver"
 )

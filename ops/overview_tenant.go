@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/operating/backlog"
-	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/list"
 	"github.com/countersign/countersign/ops/internal/record"

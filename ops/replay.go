@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/deadletter"
 )
 
 // ReplayError says why [Replay] has marked no dead letter of a delivery, why [Withdraw] has taken no mark back, or why [Erase] must

@@ -6,7 +6,7 @@ import (
 	"strconv"
 
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/port/checkpoints"
+	"github.com/countersign/countersign/internal/checkpoints"
 )
 
 // Moved is the type of the events in the feed.

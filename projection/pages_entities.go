@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/port/checkpoints"
+	"github.com/countersign/countersign/internal/checkpoints"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 )

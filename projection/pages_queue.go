@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign/durable/proof"
-	"github.com/countersign/countersign/internal/port/checkpoints"
+	"github.com/countersign/countersign/internal/checkpoints"
 	"github.com/countersign/countersign/internal/runner"
 )
 

@@ -9,10 +9,9 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/checkpoints"
 	"github.com/countersign/countersign/internal/datasubject"
-	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/internal/tenant"
 	"github.com/countersign/countersign/internal/timer"
 )
 
@@ -129,7 +128,7 @@ func (p *txPager) try(ctx context.Context, step func(ctx context.Context) error)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		runner.Call(tenant.NewContext(ctx, ""), eventlog.DefaultDeliveryTimeout, &err, step)
+		runner.Call(datasubject.WithTenant(ctx, ""), eventlog.DefaultDeliveryTimeout, &err, step)
 	}()
 	stuck, stopTimer := timer.Start(eventlog.DefaultDeliveryTimeout + time.Second)
 	defer stopTimer()

@@ -7,8 +7,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/internal/checkpoints"
 	"github.com/countersign/countersign/internal/errkind"
-	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/internal/valid"
 )
 

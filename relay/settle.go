@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/errtext"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -58,7 +58,7 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 // fail makes req count a failed attempt, and logs that.
 func (t *task) fail(req *SettleEffects, failed Publication, failure error) {
 	req.Failed = failed.Effect.ID
-	req.Error = cmp.Or(repeat.WithoutURLSecrets(failure), "an error without a text")
+	req.Error = cmp.Or(errtext.WithoutURLSecrets(failure), "an error without a text")
 	req.RetryAfter = retryAfter(failure)
 	t.logOf(req.Failed).Warn("relay: a publication has failed", "attempt", failed.Attempt, "parked", req.Park, "error", req.Error)
 }

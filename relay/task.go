@@ -12,8 +12,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/errtext"
 	"github.com/countersign/countersign/internal/logging"
-	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
 )
@@ -129,7 +129,7 @@ func (t *task) attempt(p Publication, publish func(ctx context.Context, p Public
 		return Result{}, fmt.Errorf("the look-up returned the outcome %.40q", string(known))
 	}
 	if _, refused := errors.AsType[*rejected](err); refused {
-		return Result{EffectID: p.Effect.ID, Outcome: durable.Rejected, Reason: repeat.WithoutURLSecrets(err)}, nil
+		return Result{EffectID: p.Effect.ID, Outcome: durable.Rejected, Reason: errtext.WithoutURLSecrets(err)}, nil
 	}
 	return Result{EffectID: p.Effect.ID, Outcome: cmp.Or(known, durable.Applied)}, err
 }

@@ -3,7 +3,7 @@ package remote
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/remote/internal/client"
 	"github.com/countersign/countersign/remote/internal/wire"

@@ -6,8 +6,8 @@ import (
 	"reflect"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/remote/internal/server"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -81,7 +81,7 @@ func NewHandler(db Store, o Options) (path string, h *Handler, err error) {
 	}
 	options := server.Options{Authenticate: authenticate, Logger: o.Logger, MaxStreams: o.MaxStreams}
 	if o.TakeNewJobs {
-		options.NewJobs, err = facade.NewJobsOf(db)
+		options.NewJobs, err = runner.NewJobsOf(db)
 		if err != nil {
 			return "", nil, err
 		}

@@ -10,8 +10,8 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/kafka"
-	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/brokerrun"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"

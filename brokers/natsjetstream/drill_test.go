@@ -10,8 +10,8 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/natsjetstream"
-	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/brokerrun"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/assert"

@@ -10,8 +10,8 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/rabbitmq"
-	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/brokerrun"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/relay"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"

@@ -14,7 +14,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/rabbitmq"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
 	amqp "github.com/rabbitmq/amqp091-go"

@@ -11,7 +11,7 @@ import (
 	"github.com/countersign/countersign/brokers/rabbitmq"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/relay"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"

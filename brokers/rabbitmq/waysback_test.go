@@ -7,9 +7,9 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/rabbitmq"
-	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/brokerrun"
 	"github.com/countersign/countersign/internal/testing/pulltest"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 )

@@ -9,10 +9,10 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/sqs"
-	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/brokerrun"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/pulltest"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/stretchr/testify/require"
 )
 

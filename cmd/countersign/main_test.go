@@ -16,9 +16,9 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/nokeys"
 	"github.com/countersign/countersign/internal/testing/harness/tour"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/ops/command"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
@@ -53,7 +53,7 @@ type backend interface {
 }
 
 func openForTest(t *testing.T, name, tables string, a command.Access) (backend, error) {
-	db, err := open(t.Context(), command.Request{Database: name, Tables: tables, Access: a, Keys: port.NoKeys{}})
+	db, err := open(t.Context(), command.Request{Database: name, Tables: tables, Access: a, Keys: nokeys.Store{}})
 	if err != nil {
 		return nil, err
 	}

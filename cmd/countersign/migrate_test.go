@@ -6,7 +6,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/ops/command"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"

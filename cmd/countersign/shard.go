@@ -10,8 +10,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/backend/firstformat"
 	"github.com/countersign/countersign/internal/backend/mongouri"
+	"github.com/countersign/countersign/internal/nokeys"
 	"github.com/countersign/countersign/internal/operating/connstring"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -35,7 +35,7 @@ func (c migration) migrateToShards(ctx context.Context) error {
 		return mongouri.ErrUnreadable
 	}
 	defer func() { _ = client.Disconnect(ctx) }() // the result does not depend on it
-	opts := &mongo.Options{Prefix: c.Tables, Keys: port.NoKeys{}, Database: mongo.DefaultDatabase}
+	opts := &mongo.Options{Prefix: c.Tables, Keys: nokeys.Store{}, Database: mongo.DefaultDatabase}
 	if name := mongouri.Database(c.Database); name != "admin" {
 		opts.Database = cmp.Or(name, opts.Database)
 	}

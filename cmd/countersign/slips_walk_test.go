@@ -13,9 +13,10 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/nokeys"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
@@ -278,7 +279,7 @@ func (c fixedClock) Now() time.Time { return time.Time(c) }
 
 func newWalk(t *testing.T) *walk {
 	shop := newTroubledShop(t)
-	w := &walk{T: t, options: memory.Options{Clock: fixedClock(shop.Now()), Keys: port.NoKeys{}}, databases: map[string]*memory.Medium{}}
+	w := &walk{T: t, options: memory.Options{Clock: fixedClock(shop.Now()), Keys: nokeys.Store{}}, databases: map[string]*memory.Medium{}}
 	w.exports = map[string]string{"shop.db": w.export(shop.DB), "keys.db": w.export(memory.New())}
 	t.Chdir(t.TempDir())
 	t.Setenv(databaseVariable, "shop.db")

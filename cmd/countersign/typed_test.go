@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/command"
 	"github.com/countersign/countersign/store/mongo"

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
 )

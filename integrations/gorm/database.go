@@ -7,7 +7,7 @@ import (
 	"reflect"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"

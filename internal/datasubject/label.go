@@ -1,4 +1,4 @@
-// Package datasubject says whom work is about, so that an erasure need not search for it.
+// Package datasubject says whom work is about, and for which tenant it runs, so that an erasure need not search for it.
 //
 // A program names a data subject, and only its hash goes on from there, in a [Label]. The store writes the label in the transaction of
 // each record. A claim reads it back, and the runner puts it into the context of the user's function, so what that causes inherits it.

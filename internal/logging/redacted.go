@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"log/slog"
 
-	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/errtext"
 )
 
 // Redacted returns a logger that writes to log, or to [slog.Default] if log is nil. It applies
-// [repeat.WithoutURLSecrets] to the values of the keys "error" and "reason". An error without such a URL stays an
+// [errtext.WithoutURLSecrets] to the values of the keys "error" and "reason". An error without such a URL stays an
 // error, because handlers that report to an error tracker look at its type.
 func Redacted(log *slog.Logger) *slog.Logger {
 	log = cmp.Or(log, slog.Default())
@@ -47,9 +47,9 @@ func redact(a slog.Attr) slog.Attr {
 	}
 	switch value := a.Value.Any().(type) {
 	case string:
-		return slog.String(a.Key, repeat.WithoutRequestURLs(value))
+		return slog.String(a.Key, errtext.WithoutRequestURLs(value))
 	case error:
-		if text := repeat.WithoutURLSecrets(value); text != fmt.Sprint(value) {
+		if text := errtext.WithoutURLSecrets(value); text != fmt.Sprint(value) {
 			return slog.String(a.Key, text)
 		}
 	}

@@ -46,3 +46,15 @@ func stoppedAfter(limit time.Duration, err error) error {
 	}
 	return fmt.Errorf("the handler was stopped after %v: %w", limit, err)
 }
+
+// Redacted implements the interface of [errtext.Describe]. It leaves out the value and the stack, which can quote data.
+// The name of a function can't.
+func (e *PanicError) Redacted() string {
+	if function := errorgroup.PanickingFunction(e.text); function != "" {
+		return "the handler has panicked in " + function
+	}
+	return "the handler has panicked"
+}
+
+// WithoutMarks returns the error inside the marks of [Never] and [NotDone], or err itself.
+func WithoutMarks(err error) error { return WithoutNotDone(Unmarked(err)) }

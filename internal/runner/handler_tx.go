@@ -3,7 +3,7 @@ package runner
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/internal/handlertx"
 )
 
 // ForHandler sets [handlertx.Caller].IsHandler.

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/handlertx"
 )
 
 // Limits of a page, which is the events or the owners that a read model handles in one transaction.

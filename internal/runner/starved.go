@@ -5,11 +5,12 @@ import (
 	"errors"
 	"sync/atomic"
 
-	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/internal/errtext"
+	"github.com/countersign/countersign/internal/handlertx"
 )
 
 // ErrBusy is matched by store.BusyError, for the runners, which can't import package store.
-var ErrBusy = errors.New("the store is busy")
+var ErrBusy = errtext.New("the store is busy")
 
 // Starvation finds out whether a handler has failed only because others were using the store.
 // The zero value is ready to use, for one call of a handler.

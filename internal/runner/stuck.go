@@ -2,16 +2,16 @@ package runner
 
 import (
 	"context"
-	"errors"
 	"math"
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/internal/errtext"
 	"github.com/countersign/countersign/internal/timer"
 )
 
 // ErrStuck says that a handler has not returned, although its context has ended some time ago. It still runs.
-var ErrStuck = errors.New("the handler did not return in time after its context had ended")
+var ErrStuck = errtext.New("the handler did not return in time after its context had ended")
 
 const (
 	// Overtime is how long a handler can go on after its time limit, until it is given up.

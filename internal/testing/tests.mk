@@ -38,9 +38,9 @@ $(BIN)/gotestsum-$(GOTESTSUM):
 	@mkdir -p $(BIN) && GOBIN=$(BIN) $(GO) install -ldflags=-s gotest.tools/gotestsum@$(GOTESTSUM) && mv $(BIN)/gotestsum $@
 
 # make test doesn't even compile the tests of these folders. The backends take longest, so they start first.
-SLOW_FOLDERS    := cmd ops examples storetest/internal/selftest internal/operating internal/testservers \
-	$(addprefix internal/testing/,suites cost tools repo harness)
-RELEASE_FOLDERS := internal/upgrade internal/testing/release
+SLOW_FOLDERS    := cmd ops examples storetest/internal/selftest internal/operating \
+	$(addprefix internal/testing/,suites cost tools repo harness servers)
+RELEASE_FOLDERS := internal/testing/upgrade internal/testing/release
 BACKENDS        := ./store/mongo ./store/postgres ./store/sqlite
 # go test would also compile the packages that have no tests, such as the helpers of other stages.
 LIST_TESTED     := $(GO) list -e -find -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...
@@ -77,7 +77,7 @@ RACE := -race $(if $(PACKAGES),,-short) -trimpath=false '-gcflags=all=-dwarf=fal
 MOST_CONCURRENT := ./ack ./app ./occurrence ./relay ./internal/runner ./store/engine/internal/txn
 # The other packages that start goroutines or share memory between them. Only make thorough runs them under the detector.
 CONCURRENT := ./durable ./eventlog ./flow ./idempotency ./observe ./once ./projection ./retention \
-	./store/engine/... ./store/internal/... $(addprefix ./internal/,facade jobstep loopback port pull timer turns)
+	./store/engine/... ./store/internal/... $(addprefix ./internal/,jobhost jobstep loopback pull timer turns)
 # The detector finds a race in watermill-nats 2.1.3, whose subscriber closes a channel without waiting for its senders.
 # TestSource runs the same cases on another transport. The tests that kill processes spend their time outside the detector.
 UNFIT_FOR_RACE := '-skip=^Test(SourceOnNATS|Killed)'
@@ -145,7 +145,7 @@ ifdef THOROUGH
 	@status=0; \
 	$(SERVERS) -tmpfs -brokers -- $(call TEST_MODULES,brokers,$(REAL_BROKERS)) || status=1; \
 	$(call TEST_MODULES,ways-back,$(EMBEDDED_BROKERS)) '-run=$(or $(value RUN),^TestWaysBack$$)' || status=1; \
-	$(SERVERS) -tmpfs -brokers -kafka3=false -- $(call TEST,broker-servers) '-run=^TestBroker' ./internal/testservers || status=1; \
+	$(SERVERS) -tmpfs -brokers -kafka3=false -- $(call TEST,broker-servers) '-run=^TestBroker' ./internal/testing/servers || status=1; \
 	{ $(PYTHON) -m venv '$(CELERY_VENV)' && \
 		'$(CELERY_VENV)/bin/python' -m pip install -q --disable-pip-version-check -r $(CONSUMERS)/testdata/requirements.txt && \
 		COUNTERSIGN_TEST_CELERY_PYTHON='$(CELERY_VENV)/bin/python' $(SERVERS) -tmpfs -brokers -kafka3=false -- \

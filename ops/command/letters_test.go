@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"

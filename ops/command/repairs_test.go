@@ -12,8 +12,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"

@@ -8,8 +8,8 @@ import (
 	"io"
 	"slices"
 
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/operating/pasted"
-	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/ops"
 )
 

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
@@ -73,24 +73,24 @@ func TestStatusListsProcesses(t *testing.T) {
 func TestStatusComparesVersionsOfRemoteWorkers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
-		workers, _ := facade.WorkersOf(memory.Open(s.databases[shopDSN]))
-		attend := func(worker string, o port.Origin) port.Attendance {
-			a := port.Attendance{Worker: worker, ID: "stream of " + o.Host, Origin: o}
+		workers, _ := port.WorkersOf(memory.Open(s.databases[shopDSN]))
+		attend := func(worker string, o registry.Origin) registry.Attendance {
+			a := registry.Attendance{Worker: worker, ID: "stream of " + o.Host, Origin: o}
 			require.NoError(t, workers.Attend(t.Context(), a))
 			return a
 		}
-		current := port.Origin{Program: "mailer", Host: "new", PID: 7, Version: "v2", Library: "v0.2.0"}
+		current := registry.Origin{Program: "mailer", Host: "new", PID: 7, Version: "v2", Library: "v0.2.0"}
 		attend("a", current)
 		attend("b", current)
-		attend("mute", port.Origin{})
-		attend("python", port.Origin{Program: "resizer", Host: "py", Version: "1.0"})
+		attend("mute", registry.Origin{})
+		attend("python", registry.Origin{Program: "resizer", Host: "py", Version: "1.0"})
 		out := s.run(0, "status")
 		assert.Regexp(t, `mailer \(remote worker: a\) +new, pid 7 +v2 +v0.2.0 `, out)
 		assert.Regexp(t, `mute \(remote worker\) +unknown +unknown +unknown `, out)
 		assert.Regexp(t, `resizer \(remote worker: python\) +py +1.0 +unknown `, out)
 		assert.NotContains(t, out, "several versions")
 
-		old := attend("a", port.Origin{Program: "mailer", Host: "old", PID: 8, Version: "v1", Library: "v0.1.0"})
+		old := attend("a", registry.Origin{Program: "mailer", Host: "old", PID: 8, Version: "v1", Library: "v0.1.0"})
 		out = s.run(0, "status")
 		assert.Regexp(t, `worker: a\) +old, .*\n.*worker: a\) +new, .*\n.*worker: b\) +new, `, out)
 		assert.Contains(t, out, "several versions of mailer are running: v1 on old; v2 on new\n")
@@ -101,9 +101,9 @@ func TestStatusComparesVersionsOfRemoteWorkers(t *testing.T) {
 		require.NoError(t, err)
 		assert.NotContains(t, s.run(0, "status"), "several versions")
 
-		dropped := attend("c", port.Origin{}) // as after a server of 1d212f7b has written the row
+		dropped := attend("c", registry.Origin{}) // as after a server of 1d212f7b has written the row
 		dropped.Origin = old.Origin
-		require.NoError(t, workers.Confirm(t.Context(), []port.Attendance{dropped}))
+		require.NoError(t, workers.Confirm(t.Context(), []registry.Attendance{dropped}))
 		assert.Contains(t, s.run(0, "status"), "v1 on old")
 	})
 }

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"

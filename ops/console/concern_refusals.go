@@ -2,8 +2,8 @@ package console
 
 import (
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/operating/backlog"
-	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
 // checkRefused tells of the messages that a consumer has lately refused, or given up without a dead letter

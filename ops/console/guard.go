@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 )
 
 // maxFormBytes is also the default limit of nginx.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 )
 
 // An hourChart has a stacked bar for each bucket of the last hour. The server draws it, so it needs no script. Its

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"

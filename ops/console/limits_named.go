@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/operating/backlog"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
 )
 

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/relay"

@@ -8,7 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/operating/storage"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -168,7 +168,7 @@ func (p *overviewPage) Tone() tone {
 }
 
 func isConsuming(p ops.Process) bool {
-	return !p.Silent && slices.ContainsFunc(p.Duties, func(d ops.Duty) bool { return d.Kind == string(port.ConsumerDuty) })
+	return !p.Silent && slices.ContainsFunc(p.Duties, func(d ops.Duty) bool { return d.Kind == string(registry.ConsumerDuty) })
 }
 
 func (p *overviewPage) addSection(r *request, words placeKind, groups []*group) {

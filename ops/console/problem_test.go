@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/assert"
@@ -47,9 +47,9 @@ func TestProcessesSayWhoHandlesLateWork(t *testing.T) {
 		assert.Contains(t, page, "Several versions of my_<shop> are running: v1 on ")
 		assert.Contains(t, page, "jobs: mail")
 		assert.NotContains(t, page, "Silent")
-		workers, _ := facade.WorkersOf(n.Open())
-		origin := port.Origin{Program: "my_<shop>", Host: "<far>", PID: 7, Version: "v0"}
-		require.NoError(t, workers.Attend(t.Context(), port.Attendance{Worker: "w-1", ID: "stream", Origin: origin}))
+		workers, _ := port.WorkersOf(n.Open())
+		origin := registry.Origin{Program: "my_<shop>", Host: "<far>", PID: 7, Version: "v0"}
+		require.NoError(t, workers.Attend(t.Context(), registry.Attendance{Worker: "w-1", ID: "stream", Origin: origin}))
 		page = n.ann.get("?page=processes").text()
 		assert.Contains(t, page, "Several versions of my_<shop> are running: v0 on <far>; v1 on ")
 		assert.Regexp(t, `remote worker: w-1\s*<far>\s*pid 7\s*v0`, page)

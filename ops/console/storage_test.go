@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/console"

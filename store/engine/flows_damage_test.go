@@ -3,7 +3,7 @@ package engine_test
 import (
 	"testing"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/testing/harness/flowshop"
 	"github.com/stretchr/testify/assert"
 )

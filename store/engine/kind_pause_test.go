@@ -3,8 +3,8 @@ package engine_test
 import (
 	"testing"
 
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"

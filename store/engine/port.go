@@ -5,13 +5,15 @@ import (
 
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/flowstore"
+	"github.com/countersign/countersign/internal/inspect"
+	"github.com/countersign/countersign/internal/jobhost"
+	"github.com/countersign/countersign/internal/messagelock"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/internal/port/flowstore"
-	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/internal/port/jobhost"
-	"github.com/countersign/countersign/internal/port/messagelock"
-	"github.com/countersign/countersign/internal/port/savepoint"
+	"github.com/countersign/countersign/internal/registry"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/savepoint"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"
@@ -37,7 +39,7 @@ var (
 
 	_ port.Freezable = (*storePort)(nil)
 	_ port.Setup     = (*storePort)(nil)
-	_ port.NewJobs   = (*storePort)(nil)
+	_ runner.NewJobs = (*storePort)(nil)
 )
 
 // carrier keeps the embedded field unexported.
@@ -50,12 +52,12 @@ type storePort struct {
 	connections int // see [Options]
 }
 
-func (p *storePort) Engine() any                { return p.store }
-func (p *storePort) Connections() int           { return p.connections }
-func (p *storePort) Workers() port.Workers      { return jobs.Workers(p.queues) }
-func (p *storePort) Processes() port.Processes  { return p.store.base.reporter }
-func (*storePort) IsTx() bool                   { return false }
-func (*storePort) Savepoints() *savepoint.Stack { return nil }
+func (p *storePort) Engine() any                   { return p.store }
+func (p *storePort) Connections() int              { return p.connections }
+func (p *storePort) Workers() registry.Workers     { return jobs.Workers(p.queues) }
+func (p *storePort) Processes() registry.Processes { return p.store.base.reporter }
+func (*storePort) IsTx() bool                      { return false }
+func (*storePort) Savepoints() *savepoint.Stack    { return nil }
 
 // HasPartitions implements [port.Setup].
 func (p *storePort) HasPartitions() bool { return p.store.base.handle.Partition != nil }
@@ -74,13 +76,13 @@ func (p *storePort) FinishBackfill(ctx context.Context) error {
 // RepeatBackfill implements [port.Setup].
 func (p *storePort) RepeatBackfill(ctx context.Context) error { return backfill.Run(ctx, p.db) }
 
-// ListenForNewJobs implements [port.NewJobs].
+// ListenForNewJobs implements [runner.NewJobs].
 func (p *storePort) ListenForNewJobs(ctx context.Context) (woken <-chan struct{}, leave func()) {
 	return jobs.ListenForNewJobs(ctx, p.queues)
 }
 
-// TakeNewJobs implements [port.NewJobs].
-func (p *storePort) TakeNewJobs(ctx context.Context) (port.Taken, error) {
+// TakeNewJobs implements [runner.NewJobs].
+func (p *storePort) TakeNewJobs(ctx context.Context) (runner.Taken, error) {
 	return jobs.TakeNewJobs(ctx, p.queues, ledger.KeepIn)
 }
 
@@ -106,8 +108,8 @@ type txPort struct {
 
 func (p *txPort) Engine() any                  { return p.tx }
 func (*txPort) Connections() int               { return 0 }
-func (*txPort) Workers() port.Workers          { return nil }
-func (*txPort) Processes() port.Processes      { return nil }
+func (*txPort) Workers() registry.Workers      { return nil }
+func (*txPort) Processes() registry.Processes  { return nil }
 func (*txPort) IsTx() bool                     { return true }
 func (p *txPort) Savepoints() *savepoint.Stack { return p.savepoints }
 

@@ -3,7 +3,7 @@ package engine
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/port/checkpoints"
+	"github.com/countersign/countersign/internal/checkpoints"
 	"github.com/countersign/countersign/store/engine/internal/projections"
 )
 

@@ -3,8 +3,8 @@ package engine
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 )

@@ -5,8 +5,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/datasubject"
-	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/savepoint"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 )

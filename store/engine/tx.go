@@ -5,7 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/savepoint"
+	"github.com/countersign/countersign/internal/savepoint"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"

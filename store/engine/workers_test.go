@@ -9,8 +9,9 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/guarded"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
@@ -28,21 +29,21 @@ func (d distantDriver) Transact(ctx context.Context, body func(context.Context, 
 	return d.Driver.Transact(ctx, body)
 }
 
-func (s *jobShop) workers() port.Workers {
-	workers, ok := facade.WorkersOf(s.Store)
+func (s *jobShop) workers() registry.Workers {
+	workers, ok := port.WorkersOf(s.Store)
 	require.True(s, ok)
 	return workers
 }
 
-func attendances(n int) []port.Attendance {
-	all := make([]port.Attendance, n)
+func attendances(n int) []registry.Attendance {
+	all := make([]registry.Attendance, n)
 	for i := range all {
-		all[i] = port.Attendance{Scope: wholeShop, Worker: fmt.Sprint("idle ", i), ID: "stream"}
+		all[i] = registry.Attendance{Scope: wholeShop, Worker: fmt.Sprint("idle ", i), ID: "stream"}
 	}
 	return all
 }
 
-func (s *jobShop) atOnce(all []port.Attendance, call func(context.Context, port.Attendance) error) {
+func (s *jobShop) atOnce(all []registry.Attendance, call func(context.Context, registry.Attendance) error) {
 	var calls sync.WaitGroup
 	for _, a := range all {
 		calls.Go(func() { assert.NoError(s, call(s.Context(), a)) })
@@ -81,7 +82,7 @@ func TestThousandWorkersLeaveInFewTransactions(t *testing.T) {
 		assert.LessOrEqual(t, s.meter.calls, 2)
 
 		s.meter.calls, s.meter.rows = 0, 0
-		s.atOnce(attendances(idle), func(ctx context.Context, a port.Attendance) error {
+		s.atOnce(attendances(idle), func(ctx context.Context, a registry.Attendance) error {
 			_, err := workers.ExpireAbsent(ctx, a)
 			return err
 		})
@@ -100,11 +101,11 @@ func TestRowsOfDeadServersGoWithoutRetention(t *testing.T) {
 		all := attendances(600)
 		s.atOnce(all, workers.Attend)
 		for range 48 {
-			time.Sleep(port.ConfirmInterval)
+			time.Sleep(registry.ConfirmInterval)
 			require.NoError(t, workers.Confirm(t.Context(), all[:1]))
 		}
 		for range 3 { // each sweeps a page
-			require.NoError(t, workers.Attend(t.Context(), port.Attendance{Scope: wholeShop, Worker: "new", ID: "stream"}))
+			require.NoError(t, workers.Attend(t.Context(), registry.Attendance{Scope: wholeShop, Worker: "new", ID: "stream"}))
 		}
 		assert.Equal(t, before+2, s.properties())
 	})
@@ -123,7 +124,7 @@ func TestWatchOfCancellationsCostsTheSameForAnyNumberOfWorkers(t *testing.T) {
 			s.meter.rows = 0
 			ctx, stop := context.WithTimeout(t.Context(), 10*time.Second+time.Millisecond)
 			defer stop()
-			s.workers().WatchCancellations(ctx, wholeShop.EventStore, func(found []port.CancelledJob) { assert.Empty(t, found) })
+			s.workers().WatchCancellations(ctx, wholeShop.EventStore, func(found []registry.CancelledJob) { assert.Empty(t, found) })
 			rows = s.meter.rows
 		})
 		return rows
@@ -136,7 +137,7 @@ func TestWatchOfCancellationsCostsTheSameForAnyNumberOfWorkers(t *testing.T) {
 func TestMalformedAttendanceWritesNothing(t *testing.T) {
 	s := newJobShop(t)
 	before := s.properties()
-	for _, a := range []port.Attendance{
+	for _, a := range []registry.Attendance{
 		{Worker: "w"},
 		{ID: "stream"},
 		{Worker: "w", ID: "stream", Scope: countersign.Scope{Namespace: "without an event store"}},
@@ -191,7 +192,7 @@ func TestOtherProcessesLearnThatARemoteLeaseHasEnded(t *testing.T) {
 	claimed := s.claim(tenant(1), 3)
 	meter := &noticeMeter{Driver: s.meter}
 	s = s.on(meter)
-	claimed[1].WithoutFlows = port.FlagIf(true)
+	claimed[1].WithoutFlows = guarded.FlagIf(true)
 
 	_, err := s.CompleteOccurrence(t.Context(), occurrence.CompleteOccurrence{Scope: tenant(1), Lease: claimed[0].Lease})
 	require.NoError(t, err)
@@ -207,7 +208,7 @@ func TestOtherProcessesLearnThatARemoteLeaseHasEnded(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, 1, meter.notices)
 
-	dead := port.Attendance{Scope: wholeShop, Worker: claimed[2].Worker, ID: "stream"}
+	dead := registry.Attendance{Scope: wholeShop, Worker: claimed[2].Worker, ID: "stream"}
 	require.NoError(t, s.workers().Attend(t.Context(), dead))
 	_, err = s.workers().ExpireAbsent(t.Context(), dead)
 	require.NoError(t, err)

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"

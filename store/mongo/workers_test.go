@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
@@ -28,9 +28,9 @@ func TestAbsentWorkerIsExpiredInTheShardedLayout(t *testing.T) {
 	db, err := mongo.Open(ctx, d.uri, &mongo.Options{Database: d.take(t), BusyTimeout: patience})
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, db.Close()) }()
-	workers, _ := facade.WorkersOf(db)
-	attend := func(scope countersign.Scope, worker, stream string) port.Attendance {
-		a := port.Attendance{Scope: scope, Worker: worker, ID: stream}
+	workers, _ := port.WorkersOf(db)
+	attend := func(scope countersign.Scope, worker, stream string) registry.Attendance {
+		a := registry.Attendance{Scope: scope, Worker: worker, ID: stream}
 		require.NoError(t, workers.Attend(ctx, a))
 		return a
 	}
@@ -52,12 +52,12 @@ func TestAbsentWorkerIsExpiredInTheShardedLayout(t *testing.T) {
 
 	broken := attend(all, "w", "1")
 	open := attend(all, "w", "2")
-	require.NoError(t, workers.Confirm(ctx, []port.Attendance{broken, open}))
+	require.NoError(t, workers.Confirm(ctx, []registry.Attendance{broken, open}))
 	begin(eu, "w")
 	begin(us, "w")
 	var expiring sync.WaitGroup
 	var leases [3]int
-	for i, a := range []port.Attendance{dropped, broken, open} {
+	for i, a := range []registry.Attendance{dropped, broken, open} {
 		expiring.Go(func() {
 			var err error
 			leases[i], err = workers.ExpireAbsent(ctx, a)

@@ -3,7 +3,7 @@ package postgres
 import (
 	"time"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 )
@@ -31,7 +31,7 @@ var _ driver.WriteWatcher = database{}
 
 // RecentWriteError implements [driver.WriteWatcher].
 func (d database) RecentWriteError() error {
-	if last := d.s.lastFullDisk.Load(); last != nil && time.Since(last.at) < port.ReportInterval {
+	if last := d.s.lastFullDisk.Load(); last != nil && time.Since(last.at) < registry.ReportInterval {
 		return last.err
 	}
 	return nil

@@ -12,8 +12,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 )

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
@@ -129,7 +130,7 @@ func TestNewJobWithTheNumberOfAnotherIsNotLost(t *testing.T) {
 	require.NoError(t, err)
 	taken := make(chan error)
 	go func() {
-		_, err := port.Of(n.Store).(port.NewJobs).TakeNewJobs(t.Context())
+		_, err := port.Of(n.Store).(runner.NewJobs).TakeNewJobs(t.Context())
 		taken <- err
 	}()
 	awaitLockWaits(t, dsn, 1)
@@ -163,7 +164,7 @@ func raceTakers(t *testing.T, dsn string) {
 	var taking, inserting sync.WaitGroup
 	for range takers {
 		n = newJobsOf(t, dsn, dsn)
-		table := port.Of(n.Store).(port.NewJobs)
+		table := port.Of(n.Store).(runner.NewJobs)
 		taking.Go(func() {
 			for ctx.Err() == nil {
 				taken, err := table.TakeNewJobs(t.Context())

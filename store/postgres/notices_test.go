@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/postgres"
@@ -102,7 +103,7 @@ func TestInsertIntoNewJobsWakesThePoller(t *testing.T) {
 	s, err := open(t.Context(), suiteDatabase(t, serverDSN(t)))
 	require.NoError(t, err)
 	defer s.Close()
-	table := port.Of(s).(port.NewJobs)
+	table := port.Of(s).(runner.NewJobs)
 	started, leave := table.ListenForNewJobs(t.Context())
 	<-started // when the listener has connected
 	leave()

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"

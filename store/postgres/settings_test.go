@@ -93,7 +93,7 @@ func TestDisabledTriggersOfNewJobsRefuseDelaysAndAreLogged(t *testing.T) {
 	take := func() (logged string) {
 		n.Exec(t, "INSERT INTO {table} (kind, payload, delay) VALUES ('close', '1', NULL), ('close', '2', '0')")
 		var log bytes.Buffer
-		table := port.Of(n.Store).(port.NewJobs)
+		table := port.Of(n.Store).(runner.NewJobs)
 		require.NoError(t, errorOf(runner.TakeNewJobs(t.Context(), table, slog.New(slog.NewTextHandler(&log, nil)))))
 		return log.String()
 	}

@@ -3,7 +3,7 @@ package postgres
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/jackc/pgx/v5"

@@ -3,7 +3,7 @@ package postgres
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/jackc/pgx/v5"
@@ -33,7 +33,7 @@ const (
 )
 
 func unconfirmed(reason string) error {
-	return &unknownError{fmt.Errorf("postgres: %w: %s", port.ErrUnconfirmed, reason)}
+	return &unknownError{fmt.Errorf("postgres: %w: %s", runner.ErrUnconfirmed, reason)}
 }
 
 // commitOnStandby runs a script that commits the open transaction. It returns the tags of the script's

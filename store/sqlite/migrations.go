@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 
+	"github.com/countersign/countersign/store/sqlite/internal/steps"
 	"github.com/countersign/countersign/store/sqlite/sqlitedb"
 )
 
@@ -36,24 +37,24 @@ func Migrate(ctx context.Context, db *sql.DB, opts *Options) error {
 //
 // The steps need SQLite 3.42. For the sqlite3 shell, use what "countersign migrate -dry-run" prints.
 func Migrations() []Migration {
-	return convertMigrations(sqlitedb.Migrations())
+	all, err := MigrationsWithPrefix(DefaultPrefix)
+	if err != nil {
+		panic(err) // the embedded files are wrong: every test would fail
+	}
+	return all
 }
 
 // MigrationsWithPrefix is [Migrations] with another prefix of table names. A
 // prefix is 0 to 40 lower-case letters, digits and underscores, not beginning
 // with a digit or "sqlite_"; anything else is a [*countersign.MalformedError].
 func MigrationsWithPrefix(prefix string) ([]Migration, error) {
-	steps, err := sqlitedb.MigrationsWithPrefix(prefix)
+	all, err := steps.All(prefix)
 	if err != nil {
 		return nil, err
 	}
-	return convertMigrations(steps), nil
-}
-
-func convertMigrations(steps []sqlitedb.Migration) []Migration {
-	converted := make([]Migration, len(steps))
-	for i, step := range steps {
+	converted := make([]Migration, len(all))
+	for i, step := range all {
 		converted[i] = Migration(step)
 	}
-	return converted
+	return converted, nil
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/backend/sqlitename"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -84,7 +85,11 @@ func Open(ctx context.Context, path string, opts *Options) (*Store, error) {
 // OpenReadOnly opens a file that [Open] has made, for inspection. Requests that write get a
 // [*store.ReadOnlyError]. The errors are those of Open.
 func OpenReadOnly(ctx context.Context, path string, opts *Options) (*Store, error) {
-	return wrapStore(sqlitedb.OpenReadOnly(ctx, path, (*sqlitedb.Options)(opts)))
+	name, err := sqlitename.ReadOnly(path)
+	if err != nil {
+		return nil, err
+	}
+	return Open(ctx, name, opts)
 }
 
 // New returns a store on your database handle. The database must be a file in WAL mode

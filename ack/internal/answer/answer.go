@@ -7,7 +7,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/once"
 )

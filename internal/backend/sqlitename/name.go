@@ -55,6 +55,21 @@ func Parse(text string) (Name, error) {
 	return name, name.setAll(parameters)
 }
 
+// ReadOnly returns a name for the same file and parameters, with mode=ro. Its errors are those of [Parse].
+func ReadOnly(text string) (string, error) {
+	name, err := Parse(text)
+	if err != nil {
+		return "", err
+	}
+	parameters := url.Values{}
+	if name.Path != text {
+		_, query, _ := split(text) // Parse has read both
+		parameters, _ = url.ParseQuery(query)
+	}
+	parameters.Set("mode", "ro")
+	return "file:" + url.PathEscape(name.Path) + "?" + parameters.Encode(), nil
+}
+
 // scheme matches the URLs of ORMs and migration tools. They disagree on whether sqlite:///shop.db is in the root folder.
 var scheme = regexp.MustCompile(`^(?i:sqlite3?):/{0,2}`)
 

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/internal/port/inspect"
 )
 
 // LongestSilence is after how long without a delivery an unfinished message counts as stuck. It is six times [ack.LongestRetry].

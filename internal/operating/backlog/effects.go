@@ -2,7 +2,7 @@ package backlog
 
 import (
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/relay"
 )
 

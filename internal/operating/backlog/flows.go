@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign/internal/flowstore"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port/flowstore"
-	"github.com/countersign/countersign/internal/port/inspect"
 )
 
 // mostWaits is how many different things a place names that its flows wait for.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/deadletter"
 )
 
 // mostFailures is after how many failed attempts a message of ack.Once counts as stuck.

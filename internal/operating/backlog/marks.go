@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/registry"
 )
 
 // A markTally counts the dead letters that are marked for replay. They are in no number of their own, because each still counts as
@@ -48,10 +48,10 @@ func (r *reader) readMarks(ctx context.Context, letters deadletter.Store, gates 
 		byHandler[m.Handler] = append(byHandler[m.Handler], m)
 	}
 	handlers := slices.Sorted(maps.Keys(byHandler))
-	var wanted []port.Work
+	var wanted []registry.Work
 	for _, handler := range handlers {
-		for _, kind := range []port.DutyKind{port.ConsumerDuty, port.GateDuty, port.ReplayDuty} {
-			wanted = append(wanted, port.Work{Kind: kind, Name: handler})
+		for _, kind := range []registry.DutyKind{registry.ConsumerDuty, registry.GateDuty, registry.ReplayDuty} {
+			wanted = append(wanted, registry.Work{Kind: kind, Name: handler})
 		}
 	}
 	isUnhandled, err := r.findUnhandled(ctx, wanted)
@@ -63,9 +63,9 @@ func (r *reader) readMarks(ctx context.Context, letters deadletter.Store, gates 
 		for _, t := range gates.of(handler + ":") {
 			t.marks.add(marks, r.report.Now)
 			switch {
-			case isUnhandled[port.Work{Kind: port.ConsumerDuty, Name: handler}] && isUnhandled[port.Work{Kind: port.GateDuty, Name: handler}]:
+			case isUnhandled[registry.Work{Kind: registry.ConsumerDuty, Name: handler}] && isUnhandled[registry.Work{Kind: registry.GateDuty, Name: handler}]:
 				t.marks.withoutConsumer.add(handler, len(marks))
-			case isUnhandled[port.Work{Kind: port.ReplayDuty, Name: handler}]:
+			case isUnhandled[registry.Work{Kind: registry.ReplayDuty, Name: handler}]:
 				t.marks.withoutDecoder.add(handler, len(marks))
 			}
 		}

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/port/checkpoints"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/checkpoints"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/projection"
 )
 

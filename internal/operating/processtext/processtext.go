@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/operating/backlog"
-	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -22,7 +22,7 @@ const Unknown = "unknown"
 
 var dutyLabels = map[string]string{
 	ops.TriggerPlace: "jobs", ops.RelayPlace: "outbox", ops.ProjectionPlace: "projections", ops.ObserverPlace: "observers",
-	ops.GatePlace: "gates", string(port.ConsumerDuty): "consumers", string(port.ReplayDuty): "replays",
+	ops.GatePlace: "gates", string(registry.ConsumerDuty): "consumers", string(registry.ReplayDuty): "replays",
 }
 
 // Duty describes a duty with at most so many of its names, as in "jobs of acme: invoice, flow:checkout".
@@ -112,7 +112,7 @@ func Notes(list ops.ProcessList) []string {
 
 // A runningProgram is a process of the operating system.
 type runningProgram struct {
-	port.Origin
+	registry.Origin
 	isRemote bool
 }
 
@@ -120,9 +120,9 @@ type runningProgram struct {
 // compared only with those that share its name.
 func runningPrograms(list ops.ProcessList) []runningProgram {
 	var running []runningProgram
-	isCounted := map[port.Origin]bool{}
+	isCounted := map[registry.Origin]bool{}
 	for _, p := range list.Processes {
-		o := port.Origin{Program: cmp.Or(p.Program, p.Name), Host: p.Host, PID: p.PID, Version: p.Version, Library: p.Library}
+		o := registry.Origin{Program: cmp.Or(p.Program, p.Name), Host: p.Host, PID: p.PID, Version: p.Version, Library: p.Library}
 		if p.Silent || (p.Remote && p.PID != 0 && isCounted[o]) {
 			continue
 		}

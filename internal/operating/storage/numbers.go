@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 )
 
 // This file defines what operators see of retention. docs/reference/telemetry.md lists the definitions.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 )
 
 // A DurationFormat writes a duration as the command or the console does elsewhere.

@@ -12,8 +12,9 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -74,7 +75,7 @@ func (n NewJobs) Exec(t *testing.T, statement string, args ...any) {
 func (n NewJobs) Take(t *testing.T) (refused []deadletter.Letter) {
 	t.Helper()
 	for {
-		taken, err := port.Of(n.Store).(port.NewJobs).TakeNewJobs(t.Context())
+		taken, err := port.Of(n.Store).(runner.NewJobs).TakeNewJobs(t.Context())
 		require.NoError(t, err)
 		refused = append(refused, taken.Refused...)
 		if !taken.HasMore {

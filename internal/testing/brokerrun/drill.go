@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/require"
 )

@@ -16,7 +16,7 @@ import (
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"

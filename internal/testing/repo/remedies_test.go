@@ -17,7 +17,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/flow"
-	"github.com/countersign/countersign/internal/remedy"
+	"github.com/countersign/countersign/internal/errtext"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
@@ -56,7 +56,7 @@ func TestUsualMistakesNameTheirRemedy(t *testing.T) {
 	}
 
 	// An entry finds its error by the text, so a reworded error would lose its remedy unnoticed.
-	for _, entry := range remedy.Entries {
+	for _, entry := range errtext.Remedies {
 		problem := strings.ReplaceAll(regexp.QuoteMeta(entry.Problem), "…", ".*")
 		text := regexp.MustCompile("(?s): " + problem + ".*; " + regexp.QuoteMeta(entry.Remedy))
 		isProvoked := slices.ContainsFunc(mistakes, func(m mistake) bool { return m.err != nil && text.MatchString(m.err.Error()) })

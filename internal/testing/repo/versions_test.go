@@ -28,7 +28,7 @@ func findWords(t *testing.T, file, pattern string) (words []string) {
 
 func TestStabilityPageListsTheTestedVersions(t *testing.T) {
 	t.Chdir(root)
-	const stages, servers = "internal/testing/tests.mk", "internal/testservers/"
+	const stages, servers = "internal/testing/tests.mk", "internal/testing/servers/"
 	debian := findWords(t, ".github/workflows/ci.yml", `image: golang:[\d.]+-(\w+)`)[0]
 	require.Contains(t, postgresOfDebian, debian)
 	tested := map[string][]string{

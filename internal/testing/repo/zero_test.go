@@ -61,7 +61,7 @@ var functions = []any{
 	ops.Status, ops.List, ops.Show, ops.Do, ops.DoAll, ops.Find, ops.Search,
 	store.Any[*memory.Tx], store.Atomically, store.CapabilitiesOf, store.CheckContext, store.CheckHandle,
 	memory.Open, memory.OpenWith, sqlite.Open, sqlite.OpenReadOnly, sqlite.New, sqlite.Migrate, sqlite.Classify,
-	sqlitedb.Open, sqlitedb.OpenReadOnly, sqlitedb.New, sqlitedb.Migrate, sqlitedb.Classify,
+	sqlitedb.Open, sqlitedb.New, sqlitedb.Migrate, sqlitedb.Classify,
 	postgres.New, postgres.Migrate, postgres.Classify, mongo.Open, mongo.New, mongo.Migrate, mongo.Classify,
 	countersign.KindOf, errkind.Without,
 	retention.Run, retention.PruneAll, relay.New, relay.NewTx[*memory.Tx], relay.Rejected, relay.Never,

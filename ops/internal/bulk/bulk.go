@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/actionrule"
 	"github.com/countersign/countersign/ops/internal/decision"

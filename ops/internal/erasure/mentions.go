@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 )
 
 // mentions reports whether a payload has an id as a whole word. The library does not know the payload's format, so it tries the usual

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 )
 
 // observedWork is the work that has inherited a data subject from an event. An erasure cancels none of it, because it

@@ -5,10 +5,10 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/checkpoints"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/internal/reserved"
-	"github.com/countersign/countersign/internal/tenant"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/viewer"
 	"github.com/countersign/countersign/ops/model"
@@ -45,7 +45,7 @@ func (s Store) ShowsOwner(owner string) bool {
 // ShowsEffect reports whether the caller may see an outbox message. That of another tenant stays hidden even if its
 // owner is shown, because tenants can share an owner.
 func (s Store) ShowsEffect(owner, namespace string) bool {
-	return s.ShowsTenant(namespace) || (!tenant.IsName(namespace) && s.ShowsOwner(owner))
+	return s.ShowsTenant(namespace) || (!datasubject.IsTenant(namespace) && s.ShowsOwner(owner))
 }
 
 // ShownEffects returns those messages of an owner that the caller may see. It reuses the slice.

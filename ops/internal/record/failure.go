@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/operating/backlog"
-	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/ops/model"
 )
 

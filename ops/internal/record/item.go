@@ -5,9 +5,9 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/ops/model"
 )

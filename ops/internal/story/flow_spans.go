@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 )
 
 // A span is the time that a step has taken.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/flowstore"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/flowstore"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 )

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store"
 )
 

@@ -9,7 +9,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/app"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/registry"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/observe/otel"
 	"github.com/countersign/countersign/ops/console"
@@ -91,7 +92,8 @@ func newConsole(db store.Backend, c config, log *slog.Logger) (http.Handler, err
 
 // run serves until ctx ends or the listener fails, and then stops gracefully.
 func (a *adminServer) run(ctx context.Context, db store.Backend) error {
-	stopWatching := facade.WatchWrites(ctx, db) // otherwise a full disk would raise no alarm
+	// Without the small write of each report, a full disk would raise no alarm. A process without a duty is not listed.
+	stopWatching := runner.Report(ctx, db, registry.Duty{}, "")
 	defer stopWatching()
 	err := acceptUntilDone(ctx, a.server, a.listener)
 	drain(ctx, a.server, a.log)

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/backend/builtin"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"

@@ -9,8 +9,9 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/app"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/operating/timetext"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/retention"
 )
 
@@ -95,7 +96,7 @@ func logRetention(ctx context.Context, p retention.Policy, log *slog.Logger) {
 func pruneJobs(ctx context.Context, db retention.Store, keep period, policy retention.Policy, log *slog.Logger) {
 	switch time.Duration(keep) {
 	case app.Forever:
-		if err := facade.NoteJobsForEver(ctx, db); err != nil && ctx.Err() == nil {
+		if err := noteJobsForEver(ctx, db); err != nil && ctx.Err() == nil {
 			log.WarnContext(ctx, "server: -keep forever could not be recorded, so status may say that pruning has stopped", "error", err)
 		}
 	case 0:
@@ -106,4 +107,14 @@ func pruneJobs(ctx context.Context, db retention.Store, keep period, policy rete
 			log.ErrorContext(ctx, "server: retention has stopped", "error", err)
 		}
 	}
+}
+
+// noteJobsForEver records that a server has started which prunes nothing on purpose, so that operators are not warned of the end of
+// an earlier policy for jobs. It does nothing if the store is not built on the engine.
+func noteJobsForEver(ctx context.Context, db any) error {
+	noter, canNote := port.Of(db).(inspect.ForEverNoter)
+	if !canNote {
+		return nil
+	}
+	return noter.NoteForEver(ctx, inspect.JobRecords, inspect.JobIDRecords, inspect.EvidenceRecords)
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/errkind"
-	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/telemetry"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
 	"github.com/countersign/countersign/store"
@@ -54,7 +54,7 @@ func (call Call[Message, Reply, Result]) Do(ctx context.Context, c *Conn) (Resul
 		m.ViolationsInResponse = c.isGRPC // a trailer would cut the list
 	}
 	if call.Trace != "" {
-		e.traceparent, e.tracestate = facade.TraceHeaders(call.Trace)
+		e.traceparent, e.tracestate = telemetry.TraceHeaders(call.Trace)
 	}
 	limit := c.timeout
 	if call.Wait > 0 {

@@ -14,7 +14,7 @@ import (
 	"connectrpc.com/connect/v2"
 	"connectrpc.com/connect/v2/connecthttp"
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/remote/internal/gen/countersignv1/countersignv1connect"
 	"github.com/countersign/countersign/remote/internal/wire"
 	"github.com/countersign/countersign/store"
@@ -92,7 +92,7 @@ func New(httpClient *http.Client, address string, o Options) (*Conn, error) {
 	c.calls = newSender(httpClient, token, base.Scheme, o.GRPC)
 	c.attendances = newSender(httpClient, token, base.Scheme, o.GRPC)
 	c.attendances.isSingleUse = true // so that a stream is neither stuck on a dead connection nor behind a large message
-	c.attendances.header = wire.EncodeOrigin(port.OwnOrigin())
+	c.attendances.header = wire.EncodeOrigin(registry.OwnOrigin())
 	c.store = newStore(c.calls, c.address, o)
 	c.attendStore = newStore(c.attendances, c.address, o)
 	return c, nil

@@ -4,8 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/countersign/countersign/internal/facade"
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/runner"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -37,7 +36,7 @@ func (c *Conn) AwaitFlowEnd(ctx context.Context, flow flowstore.Ref) (flowstore.
 			_ = runner.Sleep(polling, pollPause)
 		}
 		if ended := c.Check(ctx); ended != nil {
-			return flowstore.End{}, runner.StillPending(ctx, facade.PendingFlow(flow), ended)
+			return flowstore.End{}, runner.StillPending(ctx, flowstore.WaitFor(flow).Pending, ended)
 		}
 		if err != nil {
 			return flowstore.End{}, err

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/remote/internal/wire"
 	"github.com/countersign/countersign/store"
@@ -27,7 +27,7 @@ func TestWorkerIsListedWithItsHostAndVersions(t *testing.T) {
 		assert.Equal(t, filepath.Base(os.Args[0]), p.Program)
 		assert.Equal(t, host, p.Host)
 		assert.Equal(t, os.Getpid(), p.PID)
-		assert.Equal(t, port.OwnOrigin().Version, p.Version)
+		assert.Equal(t, registry.OwnOrigin().Version, p.Version)
 		assert.NotEmpty(t, p.Library)
 		assert.NotImplements(t, (*store.Backend)(nil), w.client, "or NameProcess would take it")
 	})
@@ -35,6 +35,6 @@ func TestWorkerIsListedWithItsHostAndVersions(t *testing.T) {
 
 // net/http would refuse to send a request with a control character in a header.
 func TestOddOriginMakesValidHeaders(t *testing.T) {
-	got := wire.EncodeOrigin(port.Origin{Program: "b\u00fccher\r\nshop", Host: " a\x00b\n"})
+	got := wire.EncodeOrigin(registry.Origin{Program: "b\u00fccher\r\nshop", Host: " a\x00b\n"})
 	assert.Equal(t, http.Header{"Countersign-Program": {"b?cher??shop"}, "Countersign-Host": {"a?b"}}, got)
 }

@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/internal/timer"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -53,7 +53,7 @@ func (c *call) attend(ctx context.Context, m *pb.AttendRequest, send func(*pb.At
 	if err != nil {
 		return err
 	}
-	a := port.Attendance{Scope: wire.DecodeScope(m.GetScope()), Worker: m.GetWorker(), ID: rand.Text(), SentAt: sentAt, Process: m.GetProcess()}
+	a := registry.Attendance{Scope: wire.DecodeScope(m.GetScope()), Worker: m.GetWorker(), ID: rand.Text(), SentAt: sentAt, Process: m.GetProcess()}
 	a.Origin = wire.DecodeOrigin(c.request.Header)
 	if err := c.caller().permit(a.Scope, c.rights...); err != nil {
 		return err
@@ -87,7 +87,7 @@ func mayHaveWritten(err error) bool {
 }
 
 // sendHeartbeats is step 2. It returns why the stream has ended.
-func (c *call) sendHeartbeats(ctx context.Context, a port.Attendance, send func(*pb.AttendResponse) error) error {
+func (c *call) sendHeartbeats(ctx context.Context, a registry.Attendance, send func(*pb.AttendResponse) error) error {
 	news, leave := c.watchCancellations(a)
 	defer leave()
 	beat := timer.AfterFunc(heartbeat, news.wake)
@@ -109,7 +109,7 @@ func (c *call) sendHeartbeats(ctx context.Context, a port.Attendance, send func(
 }
 
 // depart takes a stream out of its worker's row, when it has ended or its server stops.
-func (s *Server) depart(h *host, a port.Attendance, ended <-chan struct{}) {
+func (s *Server) depart(h *host, a registry.Attendance, ended <-chan struct{}) {
 	select {
 	case <-ended:
 		s.expire(h, a)
@@ -124,7 +124,7 @@ func (s *Server) depart(h *host, a port.Attendance, ended <-chan struct{}) {
 }
 
 // expire is steps 3 and 4. It can repeat the transaction after any error, because of its condition.
-func (s *Server) expire(h *host, a port.Attendance) {
+func (s *Server) expire(h *host, a registry.Attendance) {
 	_, leavePoll := s.polls.join(s, h, func() *host { return h }) // so that this ends with a server that calls no hook
 	defer leavePoll()
 	if !sleep(h.ctx, grace) {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/store"
@@ -21,7 +21,7 @@ import (
 
 // spiedWorkers counts calls, and lets a test replace some.
 type spiedWorkers struct {
-	port.Workers
+	registry.Workers
 	afterAttend  func() error
 	beforeExpire func() error
 	beforeWatch  func()
@@ -34,14 +34,14 @@ func (w *spiedWorkers) install(s *site) {
 	s.db.workers = w
 }
 
-func (w *spiedWorkers) Attend(ctx context.Context, a port.Attendance) error {
+func (w *spiedWorkers) Attend(ctx context.Context, a registry.Attendance) error {
 	if err := w.Workers.Attend(ctx, a); err != nil || w.afterAttend == nil {
 		return err
 	}
 	return w.afterAttend()
 }
 
-func (w *spiedWorkers) ExpireAbsent(ctx context.Context, a port.Attendance) (int, error) {
+func (w *spiedWorkers) ExpireAbsent(ctx context.Context, a registry.Attendance) (int, error) {
 	w.expiries.Add(1)
 	if w.beforeExpire != nil {
 		if err := w.beforeExpire(); err != nil {
@@ -51,12 +51,12 @@ func (w *spiedWorkers) ExpireAbsent(ctx context.Context, a port.Attendance) (int
 	return w.Workers.ExpireAbsent(ctx, a)
 }
 
-func (w *spiedWorkers) Confirm(ctx context.Context, open []port.Attendance) error {
+func (w *spiedWorkers) Confirm(ctx context.Context, open []registry.Attendance) error {
 	w.confirmed.Add(int64(len(open)))
 	return w.Workers.Confirm(ctx, open)
 }
 
-func (w *spiedWorkers) WatchCancellations(ctx context.Context, eventStore string, found func([]port.CancelledJob)) {
+func (w *spiedWorkers) WatchCancellations(ctx context.Context, eventStore string, found func([]registry.CancelledJob)) {
 	w.watches.Add(1)
 	w.watching.Add(1)
 	defer w.watching.Add(-1)
@@ -252,7 +252,7 @@ func TestOpenStreamsAreConfirmed(t *testing.T) {
 				attending.stop()
 			}
 		}
-		pass(port.ConfirmInterval)
+		pass(registry.ConfirmInterval)
 		assert.EqualValues(t, 2, workers.confirmed.Load())
 	})
 }

@@ -6,8 +6,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
@@ -44,7 +44,7 @@ type backend struct {
 	limits     occurrence.LimitConfigurer
 	transactor store.Transactor
 	schedules  occurrence.Schedules
-	workers    port.Workers
+	workers    registry.Workers
 }
 
 // backendOf finds the parts of a store.
@@ -58,7 +58,7 @@ func backendOf(db Store) backend {
 	if store.CapabilitiesOf(db).Transactions {
 		b.transactor, _ = db.(store.Transactor)
 	}
-	b.workers, _ = facade.WorkersOf(db)
+	b.workers, _ = port.WorkersOf(db)
 	return b
 }
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
 )
@@ -15,26 +15,26 @@ const maxCancellations = 1_000
 
 // A watcher looks for the cancelled jobs of an event store, for all Attend streams of the server.
 type watcher struct {
-	workers    port.Workers
+	workers    registry.Workers
 	eventStore string
 
 	mu      sync.Mutex
-	latest  map[string][]port.CancelledJob // what the last look has found, by worker
+	latest  map[string][]registry.CancelledJob // what the last look has found, by worker
 	inboxes map[*inbox]struct{}
 }
 
 // An inbox has the cancellations of one stream. Its lists are under the watcher's lock.
 type inbox struct {
 	watcher    *watcher
-	attendance port.Attendance
+	attendance registry.Attendance
 	woken      chan struct{}
 
-	known  map[port.CancelledJob]bool // what the last look has found for this stream
-	unsent []port.CancelledJob
+	known  map[registry.CancelledJob]bool // what the last look has found for this stream
+	unsent []registry.CancelledJob
 }
 
 // watchCancellations returns the inbox of a stream, which has what was found before. Call leave when the stream has ended.
-func (s *Server) watchCancellations(a port.Attendance) (_ *inbox, leave func()) {
+func (s *Server) watchCancellations(a registry.Attendance) (_ *inbox, leave func()) {
 	w, leaveWatcher := s.watchers.join(s, a.Scope.EventStore, func() *watcher {
 		return &watcher{workers: s.db.workers, eventStore: a.Scope.EventStore, inboxes: map[*inbox]struct{}{}}
 	})
@@ -56,10 +56,10 @@ func (w *watcher) run(ctx context.Context) {
 }
 
 // deliver takes the result of a look. It never waits for a stream.
-func (w *watcher) deliver(found []port.CancelledJob) {
+func (w *watcher) deliver(found []registry.CancelledJob) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.latest = map[string][]port.CancelledJob{}
+	w.latest = map[string][]registry.CancelledJob{}
 	for _, job := range found {
 		w.latest[job.Worker] = append(w.latest[job.Worker], job)
 	}
@@ -72,7 +72,7 @@ func (w *watcher) deliver(found []port.CancelledJob) {
 }
 
 // update takes the cancelled jobs of all workers with the stream's name. Another tenant can have a worker of the same name.
-func (in *inbox) update(jobs []port.CancelledJob) {
+func (in *inbox) update(jobs []registry.CancelledJob) {
 	before := in.known
 	in.known = nil
 	for _, job := range jobs {
@@ -80,7 +80,7 @@ func (in *inbox) update(jobs []port.CancelledJob) {
 			continue
 		}
 		if in.known == nil {
-			in.known = map[port.CancelledJob]bool{}
+			in.known = map[registry.CancelledJob]bool{}
 		}
 		in.known[job] = true
 		if !before[job] {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -51,7 +51,7 @@ func (c *call) listLeases(ctx context.Context, m *pb.ListLeasesRequest) (*pb.Lis
 
 // stopClaims keeps the attended claims of a process from taking jobs, on whichever server they wait.
 func (c *call) stopClaims(ctx context.Context, name workerName, process string) error {
-	stop := port.Attendance{Scope: name.scope, Worker: name.worker, Process: process}
+	stop := registry.Attendance{Scope: name.scope, Worker: name.worker, Process: process}
 	if err := c.db.workers.StopClaims(ctx, stop); err != nil {
 		return err
 	}

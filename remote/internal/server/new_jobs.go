@@ -5,7 +5,8 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign/internal/errkind"
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 )
@@ -37,7 +38,7 @@ func (c *call) takeNewJobs(ctx context.Context) error {
 		return err
 	}
 	defer c.takingNow.Release(1)
-	if err := c.newJobs.Take(ctx, c.log); err != nil {
+	if _, err := runner.TakeNewJobs(ctx, c.newJobs, c.log); err != nil {
 		return &store.UnavailableError{Reason: "the rows of new_jobs could not be taken", Err: errkind.Without(err)}
 	}
 	return nil

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/reserved"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
 )
@@ -56,5 +56,8 @@ func (c *call) admitAct(scope countersign.Scope, req request) error {
 	if err := c.admit(scope, req); err != nil {
 		return err
 	}
-	return facade.CheckOperator(c.caller().Name)
+	if c.caller().Name == reserved.Application { // its acts are left out of the audit log
+		return &countersign.MalformedError{Field: "operator", Reason: "has a reserved name: give the caller another one"}
+	}
+	return nil
 }

@@ -10,8 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -22,19 +21,19 @@ const claimGathering = 250 * time.Millisecond
 // A roster has the open Attend streams of a server. It keeps the store from deleting their rows as abandoned, and tells it what their
 // workers claim.
 type roster struct {
-	workers port.Workers
+	workers registry.Workers
 	log     *slog.Logger
 	claimed chan struct{} // has a value if unstored has grown
 
 	mu       sync.Mutex
-	open     map[workerName]map[string]port.Attendance // by id
-	unstored map[workerName]bool                       // the workers whose duties have changed
+	open     map[workerName]map[string]registry.Attendance // by id
+	unstored map[workerName]bool                           // the workers whose duties have changed
 }
 
-func newRoster(workers port.Workers, log *slog.Logger) *roster {
+func newRoster(workers registry.Workers, log *slog.Logger) *roster {
 	return &roster{
 		workers: workers, log: log, claimed: make(chan struct{}, 1),
-		open: map[workerName]map[string]port.Attendance{}, unstored: map[workerName]bool{},
+		open: map[workerName]map[string]registry.Attendance{}, unstored: map[workerName]bool{},
 	}
 }
 
@@ -44,13 +43,13 @@ func rosterName(scope countersign.Scope, worker string) workerName {
 }
 
 // keepConfirming puts a stream on the roster. Call leave when it has ended.
-func (s *Server) keepConfirming(a port.Attendance) (leave func()) {
+func (s *Server) keepConfirming(a registry.Attendance) (leave func()) {
 	r, leaveRoster := s.rosters.join(s, struct{}{}, func() *roster { return newRoster(s.db.workers, s.log) })
 	name := rosterName(a.Scope, a.Worker)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.open[name] == nil {
-		r.open[name] = map[string]port.Attendance{}
+		r.open[name] = map[string]registry.Attendance{}
 	}
 	r.open[name][a.ID] = a
 	return func() {
@@ -74,7 +73,7 @@ func (s *Server) noteClaim(req occurrence.ClaimOccurrences) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for id, a := range r.open[name] {
-		duty, isNew := facade.AddClaim(a.Duty, req)
+		duty, isNew := registry.AddClaim(a.Duty, req.Scope, req.Triggers)
 		if !isNew {
 			continue
 		}
@@ -90,7 +89,7 @@ func (s *Server) noteClaim(req occurrence.ClaimOccurrences) {
 
 // run does not retry. A row outlasts many intervals, and each confirmation has the duties again.
 func (r *roster) run(ctx context.Context) {
-	for r.storeClaimsFor(ctx, port.ConfirmInterval) {
+	for r.storeClaimsFor(ctx, registry.ConfirmInterval) {
 		r.confirm(ctx, r.take(true))
 	}
 }
@@ -114,7 +113,7 @@ func (r *roster) storeClaimsFor(ctx context.Context, d time.Duration) bool {
 }
 
 // take returns the streams whose duties are not stored yet, or all of them.
-func (r *roster) take(all bool) (streams []port.Attendance) {
+func (r *roster) take(all bool) (streams []registry.Attendance) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for name, open := range r.open {
@@ -126,7 +125,7 @@ func (r *roster) take(all bool) (streams []port.Attendance) {
 	return streams
 }
 
-func (r *roster) confirm(ctx context.Context, streams []port.Attendance) {
+func (r *roster) confirm(ctx context.Context, streams []registry.Attendance) {
 	if err := r.workers.Confirm(ctx, streams); err != nil && ctx.Err() == nil {
 		r.log.WarnContext(ctx, "remote: the attending workers could not be confirmed", "error", err.Error())
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
@@ -53,5 +52,5 @@ func (c *call) admitSchedule(scope countersign.Scope, kind string, req request) 
 	if jobstep.IsFlow(kind) {
 		return &countersign.MalformedError{Field: "trigger", Reason: "is that of a flow: schedule a job that starts it"}
 	}
-	return facade.CheckRecord(occurrence.Record{Trigger: kind})
+	return jobstep.CheckRecordable(kind, "")
 }

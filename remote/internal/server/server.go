@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -24,7 +23,7 @@ type Options struct {
 	Authenticate func(*http.Request) (Caller, error)
 	Logger       *slog.Logger
 	MaxStreams   int
-	NewJobs      *facade.NewJobs // nil unless the server takes them
+	NewJobs      runner.NewJobs // nil unless the server takes them
 }
 
 // A Server serves one store. It has no goroutines until it gets calls, except one that takes new jobs.
@@ -35,7 +34,7 @@ type Server struct {
 	routes       routes
 	memory       budgets
 	refusals     refusalCount
-	newJobs      *facade.NewJobs
+	newJobs      runner.NewJobs
 	takingNow    *semaphore.Weighted // one call at a time holds rows of new_jobs in memory
 
 	streams  streamCounts
@@ -65,7 +64,7 @@ func New(db Store, o Options) *Server {
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	if s.newJobs != nil {
-		s.spawn(func() { s.newJobs.KeepTaking(s.ctx, s.log) })
+		s.spawn(func() { _ = runner.KeepTakingNewJobs(s.ctx, s.newJobs, s.log) }) // it only says why it has stopped
 	}
 	return s
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -20,7 +20,7 @@ type ticker struct {
 	log       *slog.Logger
 }
 
-func (t *ticker) run(ctx context.Context) { facade.TickSchedules(ctx, t.schedules, t.scope, t.log) }
+func (t *ticker) run(ctx context.Context) { runner.TickSchedules(ctx, t.schedules, t.scope, t.log) }
 
 // keepTicking has the schedules of a scope ticked during a long call. Call leave when that is over.
 func (c *call) keepTicking(scope countersign.Scope) (leave func()) {

@@ -1,7 +1,7 @@
 package wire
 
 import (
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/jobhost"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 )
 

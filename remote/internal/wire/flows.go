@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 )
 

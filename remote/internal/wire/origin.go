@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 )
 
 // The optional headers of Attend. They are not fields of its message, because a server refuses fields that it does not know.
@@ -20,7 +20,7 @@ const (
 const mostOriginBytes = 128 // of each value
 
 // EncodeOrigin returns the headers that tell a server where a worker runs.
-func EncodeOrigin(o port.Origin) http.Header {
+func EncodeOrigin(o registry.Origin) http.Header {
 	h := http.Header{}
 	set := func(name, value string) {
 		if text := originText(value); text != "" {
@@ -38,8 +38,8 @@ func EncodeOrigin(o port.Origin) http.Header {
 }
 
 // DecodeOrigin is the inverse of [EncodeOrigin]. It repairs or drops a bad value, because that must not keep a worker from its jobs.
-func DecodeOrigin(h http.Header) port.Origin {
-	o := port.Origin{
+func DecodeOrigin(h http.Header) registry.Origin {
+	o := registry.Origin{
 		Program: originText(h.Get(programHeader)),
 		Host:    originText(h.Get(hostHeader)),
 		Version: originText(h.Get(versionHeader)),

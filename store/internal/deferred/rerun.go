@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/internal/handlertx"
 )
 
 // A Rerun tells whether a handler could run again. If it could not, its requests must not defer: a changed trigger or a repeated id

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/internal/handlertx"
 )
 
 // A Lane is a class of transactions that can count on a share of a [SlotQueue].

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/sqlite/internal/steps"
 	lib "modernc.org/sqlite/lib"
 )
 
@@ -42,7 +43,7 @@ func (s *Store) refuseFirstFormat(ctx context.Context, sess session) error {
 	if err != nil || !found {
 		return err
 	}
-	return &firstformat.UnconvertedError{Known: len(oldestLibrary)}
+	return &firstformat.UnconvertedError{Known: steps.Known()}
 }
 
 // hasFirstFormat looks at the tables, because both formats have the same version numbers. No column
@@ -50,7 +51,7 @@ func (s *Store) refuseFirstFormat(ctx context.Context, sess session) error {
 func (s *Store) hasFirstFormat(ctx context.Context, sess session) (found bool, err error) {
 	const query = `SELECT 1 FROM sqlite_schema WHERE type = 'index' AND name = '{p}receipts_effect'
 		AND EXISTS (SELECT 1 FROM pragma_table_info('{p}effect_receipts') WHERE name = 'first' AND NOT "notnull")`
-	err = sess.query(ctx, withPrefix(query, s.options.Prefix), nil, func([]driver.Value) error {
+	err = sess.query(ctx, steps.WithPrefix(query, s.options.Prefix), nil, func([]driver.Value) error {
 		found = true
 		return nil
 	})
@@ -174,7 +175,7 @@ func (s *Store) refuseAddedColumns(ctx context.Context, sess session) error {
 // conversionStatements returns the scripts that replace the old tables.
 func (s *Store) conversionStatements(ctx context.Context, sess session) ([]string, error) {
 	prefix := s.options.Prefix
-	steps, err := MigrationsWithPrefix(prefix)
+	all, err := steps.All(prefix)
 	if err != nil {
 		return nil, err
 	}
@@ -201,10 +202,10 @@ func (s *Store) conversionStatements(ctx context.Context, sess session) ([]strin
 		}
 	}
 	now := s.options.Clock.Now().UnixMicro()
-	for _, step := range steps[1:] {
+	for _, step := range all[1:] {
 		after = append(after, stepsql.ForOldSQLite(step.SQL))
 	}
 	after = append(after, fmt.Sprintf("INSERT INTO %sschema (version, oldest_library, applied_at) VALUES (%d, %[2]d, %d)",
 		prefix, firstformat.LockoutVersion, now))
-	return slices.Concat(before, []string{stepsql.ForOldSQLite(steps[0].SQL), firstDialect(prefix).CopyScript(now)}, after), nil
+	return slices.Concat(before, []string{stepsql.ForOldSQLite(all[0].SQL), firstDialect(prefix).CopyScript(now)}, after), nil
 }

@@ -37,7 +37,7 @@ func TestVerifyFindsADamagedIndex(t *testing.T) {
 		verify := func(content []byte) []engine.Violation {
 			backup := filepath.Join(t.TempDir(), "backup.db")
 			require.NoError(t, os.WriteFile(backup, content, 0o600))
-			s, err := sqlitedb.OpenReadOnly(t.Context(), backup, nil)
+			s, err := sqlitedb.Open(t.Context(), backup+"?mode=ro", nil)
 			require.NoError(t, err)
 			defer s.Close()
 			found, err := engine.Verify(t.Context(), s.Store, nil)

@@ -64,7 +64,7 @@ func checkTempStore(t *testing.T, folder string, want int) {
 	opened, err := sqlitedb.Open(t.Context(), path, nil)
 	require.NoError(t, err)
 	defer opened.Close()
-	readOnly, err := sqlitedb.OpenReadOnly(t.Context(), path, nil)
+	readOnly, err := sqlitedb.Open(t.Context(), path+"?mode=ro", nil)
 	require.NoError(t, err)
 	defer readOnly.Close()
 	callers, err := sql.Open("sqlite", path)

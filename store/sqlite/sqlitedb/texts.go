@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/sqlite/internal/steps"
 )
 
 // maxRows is how many rows one statement takes. A statement is prepared once for each
@@ -65,7 +66,7 @@ type texts struct {
 }
 
 func newTexts(prefix string) *texts {
-	return &texts{prefix: prefix, lock: withPrefix(`UPDATE {p}owners SET fence = fence WHERE owner_key = -1`, prefix)}
+	return &texts{prefix: prefix, lock: steps.WithPrefix(`UPDATE {p}owners SET fence = fence WHERE owner_key = -1`, prefix)}
 }
 
 type textKey struct {
@@ -78,7 +79,7 @@ func (t *texts) text(of any, rows int, build func() string) string {
 	if text, ok := t.made.Load(key); ok {
 		return text.(string)
 	}
-	text := withPrefix(build(), t.prefix)
+	text := steps.WithPrefix(build(), t.prefix)
 	t.made.Store(key, text)
 	return text
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/store/internal/migrate"
+	"github.com/countersign/countersign/store/sqlite/internal/steps"
 	lib "modernc.org/sqlite/lib"
 )
 
@@ -16,12 +17,12 @@ import (
 
 // checkKeptTriggers returns a *store.UnusableError if the steps would keep a trigger that is not theirs.
 func (s *Store) checkKeptTriggers(ctx context.Context, sess session) error {
-	steps, err := MigrationsWithPrefix(s.options.Prefix)
+	all, err := steps.All(s.options.Prefix)
 	if err != nil {
 		return err
 	}
 	var script strings.Builder
-	for _, step := range steps {
+	for _, step := range all {
 		script.WriteString(step.SQL)
 	}
 	compact := func(sql string) string { return migrate.Compact(stepsql.ForOldSQLite(sql)) }
@@ -37,7 +38,7 @@ func (s *Store) checkKeptTriggers(ctx context.Context, sess session) error {
 	if err != nil {
 		return err
 	}
-	return migrate.Mismatch(len(steps), problems)
+	return migrate.Mismatch(len(all), problems)
 }
 
 // explainUnversioned adds the empty table and the remedy to an error that the schema of an unversioned file has caused.

@@ -8,19 +8,20 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/sqlite"
 	"github.com/countersign/countersign/store/sqlite/sqlitedb"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
 // unversionedFile returns a file with some steps, an empty table of versions, and a change.
-func unversionedFile(t *testing.T, steps []sqlitedb.Migration, change string) (path string, db *sql.DB) {
+func unversionedFile(t *testing.T, all []sqlite.Migration, change string) (path string, db *sql.DB) {
 	path = filepath.Join(t.TempDir(), "shop.db")
 	db, err := sql.Open("sqlite", path)
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
 	script := "BEGIN;"
-	for _, step := range steps {
+	for _, step := range all {
 		script += step.SQL
 	}
 	_, err = db.Exec(script + "DELETE FROM countersign_schema;" + change + "COMMIT")
@@ -30,10 +31,10 @@ func unversionedFile(t *testing.T, steps []sqlitedb.Migration, change string) (p
 
 func TestManyProcessesOpenAnUnversionedFile(t *testing.T) {
 	t.Parallel()
-	steps := sqlitedb.Migrations()
+	all := sqlite.Migrations()
 	var schemas []string
-	for _, version := range []int{len(steps), 13} { // an older one gets the steps that it lacks
-		path, db := unversionedFile(t, steps[:version], "CREATE TRIGGER own AFTER INSERT ON countersign_store BEGIN SELECT 1; END;")
+	for _, version := range []int{len(all), 13} { // an older one gets the steps that it lacks
+		path, db := unversionedFile(t, all[:version], "CREATE TRIGGER own AFTER INSERT ON countersign_store BEGIN SELECT 1; END;")
 		var processes sync.WaitGroup
 		for range 3 {
 			processes.Go(func() {
@@ -58,7 +59,7 @@ func TestAlteredUnversionedFileIsRefused(t *testing.T) {
 		"the trigger countersign_new_jobs_fixed": `DROP TRIGGER countersign_new_jobs_fixed;
 			CREATE TRIGGER countersign_new_jobs_fixed BEFORE UPDATE ON countersign_new_jobs BEGIN SELECT 1; END;`,
 	} {
-		path, db := unversionedFile(t, sqlitedb.Migrations(), change)
+		path, db := unversionedFile(t, sqlite.Migrations(), change)
 		_, err := sqlitedb.Open(t.Context(), path, nil)
 		require.ErrorAs(t, err, new(*store.UnusableError))
 		for _, part := range []string{"countersign_schema is empty", problem, "Restore the rows"} {

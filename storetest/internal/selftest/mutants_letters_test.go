@@ -3,9 +3,9 @@ package selftest
 import (
 	"context"
 
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/internal/port/inspect"
 )
 
 const (

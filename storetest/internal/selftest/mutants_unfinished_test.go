@@ -8,7 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/port/checkpoints"
+	"github.com/countersign/countersign/internal/checkpoints"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 )

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/trigger"
@@ -46,7 +47,7 @@ func InsertRows(t testing.TB, db engine.Store, age time.Duration, rows ...Row) {
 func TakeRows(t testing.TB, db engine.Store) {
 	t.Helper()
 	for hasMore := true; hasMore; {
-		taken, err := port.Of(db).(port.NewJobs).TakeNewJobs(t.Context())
+		taken, err := port.Of(db).(runner.NewJobs).TakeNewJobs(t.Context())
 		require.NoError(t, err)
 		hasMore = taken.HasMore
 	}

@@ -22,7 +22,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"

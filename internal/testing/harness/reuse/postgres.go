@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
 )

@@ -64,7 +64,7 @@ func refuseOpen(t *testing.T, other string) {
 			_, err := sqlitedb.Open(t.Context(), link, nil)
 			assertNamesNew(t, err)
 			if journalMode == "WAL" {
-				_, err = sqlitedb.OpenReadOnly(t.Context(), path, nil)
+				_, err = sqlitedb.Open(t.Context(), path+"?mode=ro", nil)
 				assertNamesNew(t, err)
 			}
 

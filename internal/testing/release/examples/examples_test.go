@@ -19,6 +19,9 @@ import (
 
 const root = "../../../.."
 
+// movedHelpers has the import paths of the packages that only the release's tests need, and that have moved since.
+var movedHelpers = strings.NewReplacer(`/internal/serverenv"`, `/internal/testing/serverenv"`)
+
 // The release's examples and snippets build and pass with the current library, after the upgrade steps. Files
 // that are then the same as the current ones run only in make thorough, because the other stages of CI have run them.
 func TestExamplesOfTheRelease(t *testing.T) {
@@ -27,6 +30,9 @@ func TestExamplesOfTheRelease(t *testing.T) {
 	runGit(t, dir, "init", "--quiet")
 	applyPatch(t, dir)
 	released, current := readTree(t, dir), readTree(t, root)
+	for name, text := range released {
+		released[name] = []byte(movedHelpers.Replace(string(text)))
+	}
 	programs := findPrograms(t, released)
 
 	mixed := libraryOf(current)

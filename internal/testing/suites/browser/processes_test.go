@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
@@ -31,17 +31,17 @@ func newFleet(t *testing.T, suffix string) *memory.Store {
 		require.NoError(t, db.Close())
 	})
 
-	workers, _ := facade.WorkersOf(db)
-	attend := func(worker string, o port.Origin) port.Attendance {
-		a := port.Attendance{Worker: worker + suffix, ID: "stream", Origin: o}
+	workers, _ := port.WorkersOf(db)
+	attend := func(worker string, o registry.Origin) registry.Attendance {
+		a := registry.Attendance{Worker: worker + suffix, ID: "stream", Origin: o}
 		require.NoError(t, workers.Attend(t.Context(), a))
 		return a
 	}
-	attend("worker-7KQ2M4XW", port.Origin{
+	attend("worker-7KQ2M4XW", registry.Origin{
 		Program: program, Host: "shop-6d9f7c5b8d-x2x7q" + suffix, PID: 1, Version: "v1.4.0" + suffix, Library: "v0.0.0-20261229045627-2e9039022e00",
 	})
-	attend("resizer", port.Origin{})
-	require.NoError(t, workers.Leave(t.Context(), attend("mailer-1", port.Origin{Program: "mailer", Host: "mail-1", PID: 812, Version: "2.1"})))
+	attend("resizer", registry.Origin{})
+	require.NoError(t, workers.Leave(t.Context(), attend("mailer-1", registry.Origin{Program: "mailer", Host: "mail-1", PID: 812, Version: "2.1"})))
 	require.Eventually(t, func() bool {
 		list, err := ops.ReadProcesses(t.Context(), db)
 		return err == nil && len(list.Processes) == 4

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/brokers/rabbitmq"
-	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/relay"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"

@@ -12,8 +12,9 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -61,8 +62,8 @@ func (s takerStore) insertRows(kind string, rows ...newJobRow) {
 	}))
 }
 
-func (s takerStore) takeOnce() (port.Taken, error) {
-	return port.Of(s.db).(port.NewJobs).TakeNewJobs(s.Context())
+func (s takerStore) takeOnce() (runner.Taken, error) {
+	return port.Of(s.db).(runner.NewJobs).TakeNewJobs(s.Context())
 }
 
 func (s takerStore) register(kind, schema string) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
@@ -198,7 +199,7 @@ func dropWaitsForWhoeverTakesRows(t *testing.T, db store.Backend, s engine.Store
 		}
 		incident.InsertRows(t, s, 0, rows...)
 		var taking sync.WaitGroup
-		taking.Go(func() { assert.NoError(t, errorOf(port.Of(db).(port.NewJobs).TakeNewJobs(t.Context()))) })
+		taking.Go(func() { assert.NoError(t, errorOf(port.Of(db).(runner.NewJobs).TakeNewJobs(t.Context()))) })
 		assert.NoError(t, errorOf(db.DropNamespace(t.Context(), inTenant(name))))
 		taking.Wait()
 		outcome, err := ops.EraseTenant(t.Context(), db, ops.Decision{DryRun: true}, inTenant(name), nil)

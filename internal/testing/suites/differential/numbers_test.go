@@ -19,11 +19,11 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"

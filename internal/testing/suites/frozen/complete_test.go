@@ -6,11 +6,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/internal/checkpoints"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/flowstore"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/checkpoints"
-	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/internal/port/flowstore"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/registry"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/assert"
@@ -21,8 +23,8 @@ var surfaces = []reflect.Type{
 	reflect.TypeFor[engine.Store](), reflect.TypeFor[engine.Tx](), reflect.TypeFor[store.Tx](),
 	reflect.TypeFor[*store.Database](),
 	reflect.TypeFor[inspect.Port](), reflect.TypeFor[flowstore.Port](), reflect.TypeFor[flowstore.Store](),
-	reflect.TypeFor[deadletter.Store](), reflect.TypeFor[checkpoints.Store](), reflect.TypeFor[port.Workers](),
-	reflect.TypeFor[port.Processes](), reflect.TypeFor[port.NewJobs](), reflect.TypeFor[port.Setup](),
+	reflect.TypeFor[deadletter.Store](), reflect.TypeFor[checkpoints.Store](), reflect.TypeFor[registry.Workers](),
+	reflect.TypeFor[registry.Processes](), reflect.TypeFor[runner.NewJobs](), reflect.TypeFor[port.Setup](),
 	reflect.TypeFor[port.Freezable](),
 }
 

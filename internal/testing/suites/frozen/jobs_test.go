@@ -5,8 +5,9 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
@@ -20,7 +21,7 @@ var (
 	mail       = occurrence.Define[int]("mail", occurrence.JobOptions{Attempts: 20})
 	mailID     = occurrence.ID(shop, "mail", "1")
 	jobClaim   = occurrence.ClaimOccurrences{Scope: shop, Worker: "w", Max: 1, Lease: occurrence.MaxLease}
-	attendance = port.Attendance{Scope: shop, Worker: jobClaim.Worker, ID: "stream", Process: "p"}
+	attendance = registry.Attendance{Scope: shop, Worker: jobClaim.Worker, ID: "stream", Process: "p"}
 	yearly     = occurrence.SetSchedule{
 		Schedule: occurrence.Schedule{ID: "s", Trigger: "mail", Cron: "@yearly", Payload: []byte("1")},
 	}
@@ -80,7 +81,7 @@ func limitedClaim() occurrence.ClaimOccurrences {
 	return claim
 }
 
-func workersOf(db *store.Database) port.Workers { return port.Of(db).Workers() }
+func workersOf(db *store.Database) registry.Workers { return port.Of(db).Workers() }
 
 // startFlow starts a flow that no worker runs.
 func (s *scene) startFlow() flow.Ref[int] { return must(checkout.Start(s.ctx, s.db, 1, nil)) }
@@ -199,7 +200,7 @@ var jobOperations = []operation{
 	{name: "Attend", covers: []string{"Confirm", "StopClaims", "Leave"}, prepare: func(*scene) work {
 		return work{do: func(ctx context.Context, db *store.Database) error {
 			check(workersOf(db).Attend(ctx, attendance))
-			check(workersOf(db).Confirm(ctx, []port.Attendance{attendance}))
+			check(workersOf(db).Confirm(ctx, []registry.Attendance{attendance}))
 			check(workersOf(db).StopClaims(ctx, attendance))
 			return workersOf(db).Leave(ctx, attendance)
 		}}

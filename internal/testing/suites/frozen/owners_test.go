@@ -12,7 +12,7 @@ import (
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/datasubject"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 )

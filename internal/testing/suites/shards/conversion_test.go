@@ -19,8 +19,8 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
@@ -111,7 +111,7 @@ func (v converter) requireSame(t *testing.T, before string, where ...string) {
 // fillEveryTable begins with the records of the release's fixture, which has every column of that release.
 func fillEveryTable(t *testing.T, db processes.Database) {
 	ctx := t.Context()
-	export := bytes.NewReader(stored.ReadFile(t, "../../../upgrade/testdata/0.1.0/export.jsonl.gz"))
+	export := bytes.NewReader(stored.ReadFile(t, "../../upgrade/testdata/0.1.0/export.jsonl.gz"))
 	require.NoError(t, engine.Import(ctx, processes.EngineOf(db), export))
 	tour.Take(t, db)
 

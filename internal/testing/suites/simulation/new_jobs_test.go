@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
@@ -74,7 +74,7 @@ func (w *world) recordRemoteJobs(ctx context.Context) {
 
 // serveRemoteWorkers takes the next stream of each worker that has none, from time to time.
 func (w *world) serveRemoteWorkers(ctx context.Context, wg *sync.WaitGroup, p *process) {
-	workers, _ := facade.WorkersOf(p.Store)
+	workers, _ := port.WorkersOf(p.Store)
 	for _, r := range w.remotes {
 		topic := p.name + " for " + r.name
 		wg.Go(func() {
@@ -96,8 +96,8 @@ func (w *world) serveRemoteWorkers(ctx context.Context, wg *sync.WaitGroup, p *p
 	}
 }
 
-func (w *world) serveStream(ctx context.Context, p *process, workers port.Workers, r *remoteWorker, stream int) {
-	a := port.Attendance{Scope: remoteQueue, Worker: r.name, ID: fmt.Sprint(stream), SentAt: time.Now(), Process: r.name}
+func (w *world) serveStream(ctx context.Context, p *process, workers registry.Workers, r *remoteWorker, stream int) {
+	a := registry.Attendance{Scope: remoteQueue, Worker: r.name, ID: fmt.Sprint(stream), SentAt: time.Now(), Process: r.name}
 	givenUp := time.AfterFunc(streamTimeout, func() { r.change(func() { r.hasStream = false }) })
 	err := workers.Attend(ctx, a)
 	if givenUp.Stop() {

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/driver"
@@ -239,7 +239,7 @@ func (p *plant) check() {
 		}
 		if place.Age(now) > overdueAfter {
 			require.Nil(t, s.stop, "its runner works: %s", what)
-			mayLookAlive := now.Sub(s.stoppedAt) <= port.ReportLife || s.kind == ops.GatePlace
+			mayLookAlive := now.Sub(s.stoppedAt) <= registry.ReportLife || s.kind == ops.GatePlace
 			require.True(t, place.NoListedProcess || mayLookAlive, "a process is said to handle it: %s", what)
 			overdue++
 		}

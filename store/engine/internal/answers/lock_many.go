@@ -3,7 +3,7 @@ package answers
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/port/messagelock"
+	"github.com/countersign/countersign/internal/messagelock"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/failurelog"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/jobwait"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/jobhost"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/claims/search"
@@ -44,8 +44,8 @@ func (c cancellations) Find(ctx context.Context) ([]jobhost.Job, time.Duration, 
 	return found, pause, err
 }
 
-// WatchCancellations is [port.Workers].WatchCancellations.
-func (cl *Claimer) WatchCancellations(ctx context.Context, eventStore string, found func([]port.CancelledJob)) {
+// WatchCancellations is [registry.Workers].WatchCancellations.
+func (cl *Claimer) WatchCancellations(ctx context.Context, eventStore string, found func([]registry.CancelledJob)) {
 	claim := occurrence.ClaimOccurrences{Scope: countersign.Scope{EventStore: eventStore}}
 	source := &allCancellations{cancellations: cancellations{claimer: cl, claim: claim}}
 	started := make(chan struct{})
@@ -62,7 +62,7 @@ func (cl *Claimer) WatchCancellations(ctx context.Context, eventStore string, fo
 // allCancellations implements [jobhost.Cancellations] for all workers of an event store. One goroutine uses it.
 type allCancellations struct {
 	cancellations
-	last []port.CancelledJob // what Find has found, because a [jobhost.Job] names no worker
+	last []registry.CancelledJob // what Find has found, because a [jobhost.Job] names no worker
 }
 
 // Find implements [jobhost.Cancellations].
@@ -70,7 +70,7 @@ func (c *allCancellations) Find(ctx context.Context) ([]jobhost.Job, time.Durati
 	stopping, pause, err := c.claimer.findCancelled(ctx, stoppingWithLeases, c.claim.Scope, func(schema.OccurrenceRow) bool { return true })
 	c.last = nil
 	for _, job := range stopping {
-		c.last = append(c.last, port.CancelledJob{
+		c.last = append(c.last, registry.CancelledJob{
 			Scope:  job.scope,
 			Worker: job.Worker,
 			Number: job.Number,

@@ -3,8 +3,8 @@ package flows
 import (
 	"sync"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
-	"github.com/countersign/countersign/internal/port/savepoint"
+	"github.com/countersign/countersign/internal/flowstore"
+	"github.com/countersign/countersign/internal/savepoint"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 )
 
 // EndNotice wakes those who wait for the end of a flow. Many flows share one, because MongoDB keeps a document for each text.

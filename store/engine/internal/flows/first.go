@@ -3,7 +3,7 @@ package flows
 import (
 	"cmp"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 )
 
 // waitForFirst lets a flow wait for the first of its step's sources, unless one of its children has ended since the run has read the

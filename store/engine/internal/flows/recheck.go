@@ -3,8 +3,8 @@ package flows
 import (
 	"time"
 
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/jobwait"
-	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/jobwait"
-	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"

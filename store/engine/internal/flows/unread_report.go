@@ -7,8 +7,8 @@ import (
 	"sync"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/flowstore"
-	"github.com/countersign/countersign/internal/port/savepoint"
+	"github.com/countersign/countersign/internal/flowstore"
+	"github.com/countersign/countersign/internal/savepoint"
 	"github.com/countersign/countersign/internal/telemetry"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/txn"

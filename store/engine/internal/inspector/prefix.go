@@ -6,7 +6,7 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"

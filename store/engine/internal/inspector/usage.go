@@ -4,8 +4,8 @@ import (
 	"context"
 	"math"
 
-	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/jobwait"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/inspector/waits"
 	"github.com/countersign/countersign/store/engine/internal/schema"

@@ -5,8 +5,8 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/jobs/joberase"
 	"github.com/countersign/countersign/store/engine/internal/jobs/jobprune"
@@ -43,7 +43,7 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 }
 
 // Workers returns the remote workers of a store's queues.
-func Workers(q *Queues) port.Workers { return q.workers }
+func Workers(q *Queues) registry.Workers { return q.workers }
 
 // StopAll is the port's StopJobs.
 func StopAll(ctx context.Context, q *Queues, scope countersign.Scope, refs []inspect.JobRef, operator, reason string) error {

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/claims"
 	"github.com/countersign/countersign/store/engine/internal/flows"
@@ -30,7 +30,7 @@ type Queues struct {
 	keyMaker   txn.KeyMaker
 	claimer    claims.Claimer
 	scheduler  schedules.Scheduler
-	workers    port.Workers // nil in a user's transaction
+	workers    registry.Workers // nil in a user's transaction
 	unread     flows.Reporter
 	ownCancels flows.OwnCancels
 

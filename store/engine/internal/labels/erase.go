@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign/audit"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"

@@ -11,7 +11,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/datasubject"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"

@@ -13,7 +13,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/datasubject"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"

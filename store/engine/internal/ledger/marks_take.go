@@ -9,7 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/store/driver"

@@ -3,7 +3,7 @@ package limits
 import (
 	"time"
 
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 

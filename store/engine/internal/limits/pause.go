@@ -6,7 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -14,7 +14,7 @@ import (
 
 // Pause lets no job begin for a while in the key that a job has in a limit. job needs the columns trigger_id and limit_key. Call it before
 // the job gives its place back, or in the same transaction. A limit that is not stored has nothing to pause. If withinQueue is set, and
-// the limit is not per key or not one of the job's, the error is a [*port.LimitScopeError].
+// the limit is not per key or not one of the job's, the error is a [*jobhost.LimitScopeError].
 func Pause(ctx context.Context, tx driver.Tx, job schema.OccurrenceRow, queue countersign.Scope, name string, delay time.Duration, withinQueue bool) error {
 	b := NewBook(queue.EventStore)
 	b.isEager = true
@@ -28,7 +28,7 @@ func Pause(ctx context.Context, tx driver.Tx, job schema.OccurrenceRow, queue co
 		return nil
 	}
 	if withinQueue && (!limit.PerKey || len(b.LimitsOf(job.Trigger)) == 0) {
-		return &port.LimitScopeError{Verb: "pause", Limit: name}
+		return &jobhost.LimitScopeError{Verb: "pause", Limit: name}
 	}
 	now, err := tx.Now(ctx)
 	if err != nil {

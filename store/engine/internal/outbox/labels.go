@@ -4,8 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign/internal/datasubject"
-	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/internal/tenant"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -41,5 +40,5 @@ func (c *effectClaim) readWithLabels(ctx context.Context, tx driver.Tx, queued *
 
 // toPassOn returns the text of the label that the publisher of an effect gets.
 func (l effectLabels) toPassOn(owner string, e schema.EffectRow) string {
-	return tenant.LabelToPassOn(l[schema.MessageLabelKey(owner, e)].Text(), "", e.Origin.Tenant).Text()
+	return datasubject.LabelToPassOn(l[schema.MessageLabelKey(owner, e)].Text(), "", e.Origin.Tenant).Text()
 }

@@ -7,8 +7,8 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	ownerrules "github.com/countersign/countersign/durable/rules"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/isolation"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/engine/internal/schema"

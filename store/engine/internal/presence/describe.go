@@ -4,7 +4,7 @@ import (
 	"crypto/rand"
 	"slices"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -20,12 +20,12 @@ var instance = rand.Text()
 
 // identify returns what the operating system and the build say about this process.
 func identify() schema.Process {
-	o := port.OwnOrigin()
+	o := registry.OwnOrigin()
 	return schema.Process{Instance: instance, Name: o.Program, Host: o.Host, PID: o.PID, Version: o.Version, Library: o.Library}
 }
 
 func dutiesOf(entries []*entry) []schema.Duty {
-	duties := make([]port.Duty, len(entries))
+	duties := make([]registry.Duty, len(entries))
 	for i, e := range entries {
 		duties[i] = e.duty
 	}
@@ -44,11 +44,11 @@ func workersOf(entries []*entry) (names []string, hasMore bool) {
 }
 
 // Encode returns duties as a row has them: merged, and cut to a limited size. What does not fit is replaced by a partial duty.
-func Encode(duties ...port.Duty) []schema.Duty {
+func Encode(duties ...registry.Duty) []schema.Duty {
 	var stored []schema.Duty
-	var omitted []port.DutyKind
+	var omitted []registry.DutyKind
 	room := mostDutyBytes
-	for _, d := range port.MergeDuties(duties) {
+	for _, d := range registry.MergeDuties(duties) {
 		room -= dutyOverhead + len(d.Scope.EventStore) + len(d.Scope.Namespace) + len(d.Sequence)
 		if room < 0 {
 			omitted = append(omitted, d.Kind)

@@ -5,15 +5,15 @@ import (
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// streamReportLife is [port.ReportLife] for the stream of a remote worker, which its server confirms far less often.
-const streamReportLife = 2 * port.ConfirmInterval
+// streamReportLife is [registry.ReportLife] for the stream of a remote worker, which its server confirms far less often.
+const streamReportLife = 2 * registry.ConfirmInterval
 
 // List is [inspect.Reader.ListProcesses].
 func List(ctx context.Context, db driver.Reader, now time.Time, after string) (page []inspect.Process, next string, err error) {
@@ -64,7 +64,7 @@ func decodeRemote(w schema.Worker, now time.Time) []inspect.Process {
 			})
 		}
 		p := &processes[indexOf[o]]
-		p.Duties = port.MergeDuties(append(p.Duties, dutyOfStream(w, s)))
+		p.Duties = registry.MergeDuties(append(p.Duties, dutyOfStream(w, s)))
 		if s.SeenAt.After(p.SeenAt) {
 			p.SeenAt = s.SeenAt
 		}
@@ -72,9 +72,9 @@ func decodeRemote(w schema.Worker, now time.Time) []inspect.Process {
 	return processes
 }
 
-func dutyOfStream(w schema.Worker, s schema.WorkerStream) port.Duty {
+func dutyOfStream(w schema.Worker, s schema.WorkerStream) registry.Duty {
 	if s.Duty == nil { // its server has not told what it claims
-		return port.Duty{Kind: port.JobDuty, Scope: w.Scope(), IsPartial: true}
+		return registry.Duty{Kind: registry.JobDuty, Scope: w.Scope(), IsPartial: true}
 	}
 	return s.Duty.Decode()
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
@@ -28,7 +28,7 @@ const (
 	lastMoment   = time.Second // how long the database can hold up a runner that stops
 )
 
-// A Reporter implements [port.Processes] for the runners of one store. Make it with [NewReporter].
+// A Reporter implements [registry.Processes] for the runners of one store. Make it with [NewReporter].
 type Reporter struct {
 	db      driver.Driver
 	watcher driver.WriteWatcher // can be nil
@@ -48,7 +48,7 @@ type Reporter struct {
 
 // An entry is one call of [Reporter.Report].
 type entry struct {
-	duty   port.Duty
+	duty   registry.Duty
 	worker string
 }
 
@@ -57,7 +57,7 @@ func NewReporter(db driver.Driver, watcher driver.WriteWatcher) *Reporter {
 	return &Reporter{db: db, watcher: watcher, changed: make(chan struct{}, 1), turn: make(chan struct{}, 1), entries: map[*entry]bool{}}
 }
 
-// SetName implements [port.Processes].
+// SetName implements [registry.Processes].
 func (r *Reporter) SetName(name, version string) {
 	r.change(func() {
 		r.name = name
@@ -80,8 +80,8 @@ func (r *Reporter) change(apply func()) (isEmpty bool) {
 	return len(r.entries) == 0
 }
 
-// Report implements [port.Processes].
-func (r *Reporter) Report(ctx context.Context, d port.Duty, worker string) {
+// Report implements [registry.Processes].
+func (r *Reporter) Report(ctx context.Context, d registry.Duty, worker string) {
 	// A write that is cancelled could still commit after the deletion, so it gets a moment to finish.
 	writing, end := runner.WithGrace(ctx, lastMoment)
 	defer end()
@@ -102,15 +102,15 @@ func (r *Reporter) Report(ctx context.Context, d port.Duty, worker string) {
 // keepWriting is steps 2 and 3. It returns when ctx ends.
 func (r *Reporter) keepWriting(ctx, writing context.Context) {
 	retry := firstRetry
-	for pause := port.ReportInterval; r.awaitWrite(ctx, pause); {
+	for pause := registry.ReportInterval; r.awaitWrite(ctx, pause); {
 		err := r.write(writing)
 		r.noteWrite(err)
 		if err != nil {
 			pause = retry
-			retry = min(2*retry, port.ReportInterval)
+			retry = min(2*retry, registry.ReportInterval)
 			continue
 		}
-		pause = port.ReportInterval
+		pause = registry.ReportInterval
 		retry = firstRetry
 		if !r.hasSwept {
 			r.hasSwept = sweep(ctx, r.db) == nil
@@ -118,7 +118,7 @@ func (r *Reporter) keepWriting(ctx, writing context.Context) {
 	}
 }
 
-// WriteError implements [port.Processes].
+// WriteError implements [registry.Processes].
 func (r *Reporter) WriteError() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -3,7 +3,7 @@ package prune
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/store/engine/internal/labels"
 )
 

@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/jobhost"
 )
 
 // problems keeps the findings of ticks until a worker takes them. It has at most two entries for each schedule.

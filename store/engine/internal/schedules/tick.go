@@ -9,8 +9,8 @@ import (
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/internal/jsonschema"
-	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"

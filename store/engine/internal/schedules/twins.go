@@ -2,8 +2,8 @@ package schedules
 
 import (
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/inspect"
+	"github.com/countersign/countersign/internal/jobhost"
 )
 
 // noteTwins notes once each schedule that records the same job as another one of its queue. Twins are due together, so

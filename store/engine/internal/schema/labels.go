@@ -6,9 +6,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/datasubject"
-	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/internal/tenant"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -93,7 +92,7 @@ type LabelRows []LabelRow
 
 // AddJob adds the label of a job. A tenant's queue says by itself whose its jobs are.
 func (rows *LabelRows) AddJob(job occurrence.Occurrence, l datasubject.Label) {
-	if tenant.IsName(job.Scope.Namespace) {
+	if datasubject.IsTenant(job.Scope.Namespace) {
 		l.Tenant = ""
 	}
 	if l != (datasubject.Label{}) {
@@ -103,7 +102,7 @@ func (rows *LabelRows) AddJob(job occurrence.Occurrence, l datasubject.Label) {
 
 // AddMessage adds the label of an outbox message, whose origin can name its tenant.
 func (rows *LabelRows) AddMessage(owner string, e EffectRow, l datasubject.Label) {
-	if tenant.IsName(e.Origin.Tenant) {
+	if datasubject.IsTenant(e.Origin.Tenant) {
 		l.Tenant = ""
 	}
 	if l != (datasubject.Label{}) {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	ackrules "github.com/countersign/countersign/ack/rules"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )

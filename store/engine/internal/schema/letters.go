@@ -2,7 +2,7 @@ package schema
 
 import (
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 

@@ -7,8 +7,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/repeat"
-	"github.com/countersign/countersign/internal/tenant"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -112,7 +112,7 @@ func (r EffectRow) Status() relay.EffectStatus {
 
 // OriginOf returns the origin of the effects that are committed with a context. named is the tenant that the caller names, or "".
 func OriginOf(ctx context.Context, named string) relay.Origin {
-	return relay.Origin{Cause: StoredCause(countersign.CauseOf(ctx)), Tenant: cmp.Or(named, tenant.Of(ctx)), IsKnown: true}
+	return relay.Origin{Cause: StoredCause(countersign.CauseOf(ctx)), Tenant: cmp.Or(named, datasubject.TenantOf(ctx)), IsKnown: true}
 }
 
 // StoredCause returns a cause as the outbox stores it. That changes no subject. But an application can set any text, and that is no

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 )
 
 // A Process is what the row of a process with runners says about it. That row is a [Worker] with the zero scope, which
@@ -22,20 +22,20 @@ type Process struct {
 	HasMoreWorkers bool     `json:"more_workers,omitzero"`
 }
 
-// A Duty is the stored form of a [port.Duty].
+// A Duty is the stored form of a [registry.Duty].
 type Duty struct {
-	Kind        port.DutyKind `json:"kind"`
-	EventStore  string        `json:"event_store,omitzero"`
-	Application bool          `json:"application,omitzero"`
-	Namespace   string        `json:"namespace,omitzero"`
-	Sequence    string        `json:"sequence,omitzero"`
-	Names       []string      `json:"names,omitzero"`
-	All         bool          `json:"all,omitzero"`
-	IsPartial   bool          `json:"partial,omitzero"`
+	Kind        registry.DutyKind `json:"kind"`
+	EventStore  string            `json:"event_store,omitzero"`
+	Application bool              `json:"application,omitzero"`
+	Namespace   string            `json:"namespace,omitzero"`
+	Sequence    string            `json:"sequence,omitzero"`
+	Names       []string          `json:"names,omitzero"`
+	All         bool              `json:"all,omitzero"`
+	IsPartial   bool              `json:"partial,omitzero"`
 }
 
 // EncodeDuty returns the stored form of a duty.
-func EncodeDuty(d port.Duty) Duty {
+func EncodeDuty(d registry.Duty) Duty {
 	return Duty{
 		Kind: d.Kind, EventStore: d.Scope.EventStore, Application: d.Scope.Application, Namespace: d.Scope.Namespace,
 		Sequence: d.Sequence, Names: d.Names, All: d.All, IsPartial: d.IsPartial,
@@ -43,13 +43,13 @@ func EncodeDuty(d port.Duty) Duty {
 }
 
 // Decode is the inverse of [EncodeDuty].
-func (d Duty) Decode() port.Duty {
+func (d Duty) Decode() registry.Duty {
 	scope := countersign.Scope{EventStore: d.EventStore, Application: d.Application, Namespace: d.Namespace}
-	return port.Duty{Kind: d.Kind, Scope: scope, Sequence: d.Sequence, Names: d.Names, All: d.All, IsPartial: d.IsPartial}
+	return registry.Duty{Kind: d.Kind, Scope: scope, Sequence: d.Sequence, Names: d.Names, All: d.All, IsPartial: d.IsPartial}
 }
 
 // ProcessesPrefix begins the names of the rows of processes.
 func ProcessesPrefix() string { return WorkersPrefixOf(countersign.Scope{}) }
 
 // IsSilent reports whether the process of a row has missed its time to write it. A time from the future proves nothing either.
-func (w Worker) IsSilent(now time.Time) bool { return now.Sub(w.SeenAt).Abs() > port.ReportLife }
+func (w Worker) IsSilent(now time.Time) bool { return now.Sub(w.SeenAt).Abs() > registry.ReportLife }

@@ -3,8 +3,8 @@ package schema
 import (
 	"encoding/json"
 
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/digest"
-	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
 // LatestRefusalsPrefix begins the names of the properties that have the consumers' latest refusals.

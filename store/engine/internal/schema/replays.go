@@ -3,8 +3,8 @@ package schema
 import (
 	"encoding/json"
 
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/digest"
-	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
 // ReplaysPrefix begins the names of the properties that mark dead letters for replay. As properties they need no

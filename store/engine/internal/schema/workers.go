@@ -54,7 +54,7 @@ type WorkerStream struct {
 	Origin     Origin    `json:"origin,omitzero"`  // zero in the same case, and if the worker has sent none
 }
 
-// An Origin is the stored form of a port.Origin.
+// An Origin is the stored form of a registry.Origin.
 type Origin struct {
 	Program string `json:"program,omitzero"`
 	Host    string `json:"host,omitzero"`

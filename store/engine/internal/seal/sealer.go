@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/nokeys"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
@@ -174,7 +175,7 @@ func (s *Sealer) open(ctx context.Context, data []byte) (plain []byte, erased bo
 	switch s.store.(type) {
 	case nil:
 		return nil, false, errNoKeyStore
-	case port.NoKeys:
+	case nokeys.Store:
 		return nil, true, nil
 	}
 	c, ok := parseCiphertext(data)

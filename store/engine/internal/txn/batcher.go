@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/turns"
 	"github.com/countersign/countersign/store"
@@ -331,7 +330,7 @@ func failAll[R Request](batch []R, err error) {
 		switch {
 		case !isUnknown:
 			r.Fail(err)
-		case r.Writes(), errors.Is(err, port.ErrUnconfirmed): // a duplicate is as uncertain as its first commit
+		case r.Writes(), errors.Is(err, runner.ErrUnconfirmed): // a duplicate is as uncertain as its first commit
 			r.Fail(r.UnknownOutcome(unknown.Err))
 		default: // it writes nothing, but may rest on what a neighbour writes
 			r.Fail(&store.UnavailableError{Reason: "the transaction that it was decided in may not have been committed", Err: unknown.Err})

@@ -10,7 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/storetest/internal/sample"

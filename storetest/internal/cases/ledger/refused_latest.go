@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/storetest/internal/session"
 	"github.com/countersign/countersign/storetest/internal/suite"

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/storetest/internal/suite"

@@ -9,9 +9,9 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/testing/neglect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"

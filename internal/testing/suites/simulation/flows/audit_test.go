@@ -3,7 +3,7 @@ package flows
 import (
 	"slices"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/occurrence"
 )
 

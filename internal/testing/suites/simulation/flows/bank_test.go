@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/flow"
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/occurrence"
 )
 

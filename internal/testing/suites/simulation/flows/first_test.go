@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/flow"
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 )
 
 // first makes a First of the statement's signals and of children. keys are those of the children's books.

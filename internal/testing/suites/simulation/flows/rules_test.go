@@ -7,7 +7,7 @@ type rule ruleout.Rule
 
 const (
 	engineFolder = "store/engine/internal/flows/"
-	portFolder   = "internal/port/flowstore/"
+	portFolder   = "internal/flowstore/"
 )
 
 var rules = []rule{

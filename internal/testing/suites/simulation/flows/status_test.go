@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign/flow"
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 )
 
 var progressOfFlow = flow.NewStatus[progress]()

@@ -8,7 +8,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/claims/search"
 
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/occurrence"
 
 	queuerules "github.com/countersign/countersign/occurrence/rules"

@@ -9,7 +9,7 @@ import (
 
 	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/internal/isolation"
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/claims/search"
 

@@ -3,7 +3,7 @@ package lease
 import (
 	"log/slog"
 
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 )

@@ -3,7 +3,7 @@ package search
 import (
 	"time"
 
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 

@@ -3,7 +3,7 @@ package deadlocks
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/engine/internal/inspector/history"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"

@@ -1,8 +1,8 @@
 package outcomes
 
 import (
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 

@@ -3,8 +3,8 @@ package waits
 import (
 	"time"
 
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/jobwait"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"

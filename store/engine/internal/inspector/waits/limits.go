@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/jobwait"
-	"github.com/countersign/countersign/internal/port/inspect"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/limits"

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -36,7 +36,7 @@ const supersedesFor = 5 * time.Minute
 // A workerRequest is an arrival, a stop or a departure.
 type workerRequest struct {
 	group.Ticket
-	port.Attendance
+	registry.Attendance
 	op        string
 	property  string // the name of the worker's row
 	isLeaving bool   // it is the departure of a server that stops
@@ -88,7 +88,7 @@ func readWorkers(ctx context.Context, tx driver.Tx, q *table.Query[schema.Proper
 }
 
 // isSuperseded reports whether an arrival was overtaken by the stored one.
-func isSuperseded(a port.Attendance, stored schema.Worker, now time.Time) bool {
+func isSuperseded(a registry.Attendance, stored schema.Worker, now time.Time) bool {
 	isRecent := now.Sub(stored.Since).Abs() < supersedesFor // the store's clock can have been ahead, too
 	return isRecent && !a.SentAt.IsZero() && stored.SentAt.After(a.SentAt)
 }
@@ -105,7 +105,7 @@ func executeArrivals(ctx context.Context, tx driver.Tx, requests []*workerReques
 	after := maps.Clone(before)
 	for _, r := range requests {
 		if isSuperseded(r.Attendance, after[r.property], now) {
-			r.Outcome = txn.Outcome{Err: port.ErrSuperseded}
+			r.Outcome = txn.Outcome{Err: registry.ErrSuperseded}
 			continue
 		}
 		r.Outcome = txn.Outcome{HasWrites: true}

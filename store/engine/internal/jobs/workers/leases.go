@@ -5,7 +5,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -15,7 +15,7 @@ import (
 
 var leaseAt = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase at idempotency_id epoch worker"))
 
-// FindLeases implements [port.Workers]. No index has the workers, so it reads the names in all leases of the scope.
+// FindLeases implements [registry.Workers]. No index has the workers, so it reads the names in all leases of the scope.
 func (w *workers) FindLeases(ctx context.Context, scope countersign.Scope, worker string) ([]jobhost.Lease, error) {
 	scope = cmp.Or(scope, countersign.DefaultScope())
 	if err := txn.CheckCall(ctx, false, occurrence.ExpireWorker{Scope: scope, Worker: worker}.Check()); err != nil {

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/store/engine/internal/presence"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
@@ -14,12 +14,12 @@ import (
 // if its server dies, unless the worker says which process it is.
 
 const (
-	mostStreams = 16                       // that a row lists
-	streamLife  = 3 * port.ConfirmInterval // a stream that is not confirmed for so long is that of a dead server
+	mostStreams = 16                           // that a row lists
+	streamLife  = 3 * registry.ConfirmInterval // a stream that is not confirmed for so long is that of a dead server
 )
 
 // withArrival returns the row of a worker with a new stream.
-func withArrival(w schema.Worker, a port.Attendance, now time.Time) schema.Worker {
+func withArrival(w schema.Worker, a registry.Attendance, now time.Time) schema.Worker {
 	earlier := indexOfProcess(w.Streams, a.Process)
 	hasStopped := earlier >= 0 && w.Streams[earlier].HasStopped // a process attends until its handlers have finished
 	streams := slices.DeleteFunc(slices.Clone(w.Streams), func(s schema.WorkerStream) bool {
@@ -42,7 +42,7 @@ func withArrival(w schema.Worker, a port.Attendance, now time.Time) schema.Worke
 }
 
 // withConfirmation returns the row of a worker whose stream is still open. ok is false if the row does not have that stream.
-func withConfirmation(w schema.Worker, a port.Attendance, now time.Time) (_ schema.Worker, ok bool) {
+func withConfirmation(w schema.Worker, a registry.Attendance, now time.Time) (_ schema.Worker, ok bool) {
 	streams := slices.Clone(w.Streams)
 	i := indexOfStream(streams, a.ID)
 	if i >= 0 && a.Duty != nil {

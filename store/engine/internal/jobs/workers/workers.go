@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/valid"
 	"github.com/countersign/countersign/occurrence"
@@ -22,7 +22,7 @@ import (
 // confirmedAtOnce is how many rows one transaction confirms.
 const confirmedAtOnce = 1_000
 
-// workers implements [port.Workers].
+// workers implements [registry.Workers].
 type workers struct {
 	handle     *txn.Handle
 	claimer    *claims.Claimer
@@ -36,7 +36,7 @@ type workers struct {
 }
 
 // New returns the remote workers of a handle, which must not be a joined one.
-func New(h *txn.Handle, claimer *claims.Claimer) port.Workers {
+func New(h *txn.Handle, claimer *claims.Claimer) registry.Workers {
 	return &workers{
 		handle:     h,
 		claimer:    claimer,
@@ -47,7 +47,7 @@ func New(h *txn.Handle, claimer *claims.Claimer) port.Workers {
 }
 
 // newRequest checks a call.
-func (w *workers) newRequest(ctx context.Context, op string, a port.Attendance) (*workerRequest, error) {
+func (w *workers) newRequest(ctx context.Context, op string, a registry.Attendance) (*workerRequest, error) {
 	a.Scope = cmp.Or(a.Scope, countersign.DefaultScope())
 	if err := txn.CheckCall(ctx, false, checkAttendance(a)); err != nil {
 		return nil, err
@@ -55,7 +55,7 @@ func (w *workers) newRequest(ctx context.Context, op string, a port.Attendance) 
 	return &workerRequest{Attendance: a, op: op, property: schema.WorkerProperty(a.Scope, a.Worker)}, nil
 }
 
-func checkAttendance(a port.Attendance) error {
+func checkAttendance(a registry.Attendance) error {
 	if err := (occurrence.ExpireWorker{Scope: a.Scope, Worker: a.Worker}).Check(); err != nil {
 		return err
 	}
@@ -68,8 +68,8 @@ func checkAttendance(a port.Attendance) error {
 	return valid.Time("sent at", a.SentAt)
 }
 
-// Attend implements [port.Workers].
-func (w *workers) Attend(ctx context.Context, a port.Attendance) error {
+// Attend implements [registry.Workers].
+func (w *workers) Attend(ctx context.Context, a registry.Attendance) error {
 	r, err := w.newRequest(ctx, "attend", a)
 	if err != nil {
 		return err
@@ -89,7 +89,7 @@ func (w *workers) sweep(ctx context.Context) {
 		return
 	}
 	defer w.sweeping.Unlock()
-	if time.Since(w.sweptAt) < port.ConfirmInterval {
+	if time.Since(w.sweptAt) < registry.ConfirmInterval {
 		return
 	}
 	next, err := Sweep(ctx, w.handle, w.sweptUntil)
@@ -117,8 +117,8 @@ func Sweep(ctx context.Context, h *txn.Handle, after string) (next string, err e
 	})
 }
 
-// Confirm implements [port.Workers].
-func (w *workers) Confirm(ctx context.Context, open []port.Attendance) error {
+// Confirm implements [registry.Workers].
+func (w *workers) Confirm(ctx context.Context, open []registry.Attendance) error {
 	requests := make([]*workerRequest, len(open))
 	for i, a := range open {
 		var err error
@@ -155,8 +155,8 @@ func confirm(ctx context.Context, tx driver.Tx, requests []*workerRequest) error
 	return putWorkers(ctx, tx, confirmed)
 }
 
-// StopClaims implements [port.Workers].
-func (w *workers) StopClaims(ctx context.Context, a port.Attendance) error {
+// StopClaims implements [registry.Workers].
+func (w *workers) StopClaims(ctx context.Context, a registry.Attendance) error {
 	a.ID = "any" // the stop is for whichever stream the process has
 	r, err := w.newRequest(ctx, "stop claims", a)
 	if err != nil {
@@ -165,8 +165,8 @@ func (w *workers) StopClaims(ctx context.Context, a port.Attendance) error {
 	return w.stops.Execute(runner.Urgent(ctx), r) // a worker that stops waits only for seconds
 }
 
-// Leave implements [port.Workers].
-func (w *workers) Leave(ctx context.Context, a port.Attendance) error {
+// Leave implements [registry.Workers].
+func (w *workers) Leave(ctx context.Context, a registry.Attendance) error {
 	r, err := w.newRequest(ctx, "leave worker", a)
 	if err != nil {
 		return err
@@ -175,8 +175,8 @@ func (w *workers) Leave(ctx context.Context, a port.Attendance) error {
 	return w.departures.Execute(ctx, r)
 }
 
-// ExpireAbsent implements [port.Workers].
-func (w *workers) ExpireAbsent(ctx context.Context, a port.Attendance) (leases int, err error) {
+// ExpireAbsent implements [registry.Workers].
+func (w *workers) ExpireAbsent(ctx context.Context, a registry.Attendance) (leases int, err error) {
 	r, err := w.newRequest(ctx, "expire worker", a)
 	if err != nil {
 		return 0, err
@@ -190,8 +190,8 @@ func (w *workers) ExpireAbsent(ctx context.Context, a port.Attendance) (leases i
 	return r.leases, nil
 }
 
-// WatchCancellations implements [port.Workers].
-func (w *workers) WatchCancellations(ctx context.Context, eventStore string, found func([]port.CancelledJob)) {
+// WatchCancellations implements [registry.Workers].
+func (w *workers) WatchCancellations(ctx context.Context, eventStore string, found func([]registry.CancelledJob)) {
 	eventStore = cmp.Or(eventStore, countersign.DefaultScope().EventStore)
 	w.claimer.WatchCancellations(ctx, eventStore, found)
 }

@@ -1,5 +1,0 @@
-//go:build !linux
-
-package main
-
-func hasRoomInMemory() bool { return false }
