@@ -300,7 +300,9 @@ func TestStoresBehindWrappers(t *testing.T) {
 		assert.Equal(t, want, found)
 		story, err := ops.Show(t.Context(), adapter.Of(db), whole[0].Subject, ops.ShowOptions{})
 		require.NoError(t, err)
-		assert.Equal(t, show(t, db, whole[0].Subject), story)
+		wantStory := show(t, db, whole[0].Subject)
+		wantStory.Unknown = []string{"This store can't be searched for the outbox messages that a record has sent."}
+		assert.Equal(t, wantStory, story)
 
 		assert.Len(t, listAll(t, oneTenant{store.Wrap(db)}, ops.Filter{Kind: "job"}), 1)
 	})

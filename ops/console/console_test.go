@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/ops/console"
@@ -124,5 +125,22 @@ func TestOddIDsStayTextAndCanBeFound(t *testing.T) {
 			done := story.click("Skip").submit("reason", "not needed")
 			assert.Contains(t, done.text(), "Skipped by ann")
 		})
+	}
+}
+
+func TestAdapterKeepsTheConsole(t *testing.T) {
+	shop := incident.New(t, "")
+	ann := newClient(t, adapter.Of(shop.DB), "ann")
+	assert.Contains(t, ann.get("").text(), "it is not known how work has ended")
+	kinds := map[string]bool{}
+	for _, p := range ann.crawl("", "?page=search&q=order-1") {
+		if p.status == http.StatusOK {
+			kinds[p.url.Query().Get("page")] = true
+			continue
+		}
+		assert.Equal(t, http.StatusNotImplemented, p.status, "%s: %s", p.url, p.text())
+	}
+	for _, kind := range []string{"", "overview", "list", "search", "story", "action", "bulk", "audit"} {
+		assert.True(t, kinds[kind], kind)
 	}
 }

@@ -53,7 +53,7 @@ func (c *hourCard) IsShortened() bool { return c.Period < time.Hour }
 func (r *request) hourCard(h *lastHour, groups []*group, shown section, byTenant bool) *hourCard {
 	switch {
 	case port.IsHidden(h.err):
-		return &hourCard{Unread: "The console's store does not lead to one database, so it is not known how work has ended."}
+		return &hourCard{Unread: "This store can't count finished jobs, so it is not known how work has ended."}
 	case h.err != nil:
 		return &hourCard{Unread: "It is not known how work has ended, because the database failed or was too slow. The console tries again in a minute."}
 	}

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -17,12 +16,12 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
-	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -228,21 +227,17 @@ func TestLongErrorKeepsBothEndsInATable(t *testing.T) {
 	assert.Regexp(t, `send [注文]+…[注文]+: certificate has expired`, s.ann.get(jobList).text())
 }
 
-// withoutCounts is a database that can list jobs, but not count them. A count begins with 16 jobs of each state.
-type withoutCounts struct{ driver.Driver }
+// countlessStore is an adapter that can list jobs, but not count them.
+type countlessStore struct{ store.Wrapper }
 
-func (d withoutCounts) Read(ctx context.Context, reads ...*driver.Read) error {
-	if slices.ContainsFunc(reads, func(r *driver.Read) bool { return r.Table.Name == "occurrences" && r.Limit == 16 }) {
-		return context.DeadlineExceeded
-	}
-	return d.Driver.Read(ctx, reads...)
+func (countlessStore) ReadQueue(context.Context, countersign.Scope) ([]occurrence.TriggerStatus, error) {
+	return nil, context.DeadlineExceeded
 }
 
 func TestListOutlivesItsCounts(t *testing.T) {
 	s := newJobShop(t)
 	s.run(s.invoice, "550", "a")
-	db := engine.New(withoutCounts{engine.DriverOf(s.db.Store)}, engine.Options{})
-	list := newClient(t, db, "ann").get(jobList)
+	list := newClient(t, countlessStore{store.Wrap(adapter.Of(s.db))}, "ann").get(jobList)
 	assert.Equal(t, http.StatusOK, list.status)
 	assert.Equal(t, 1, list.numRows())
 	assert.Contains(t, list.text(), "Needs attention Waiting Running")
