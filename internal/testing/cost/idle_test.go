@@ -82,14 +82,14 @@ var idleTable = []struct {
 	}},
 	{"tenants", addDormantTenants, cells{
 		"checks":   {3, 17, noCeiling},
-		"monitor":  {5, 46, noCeiling},
-		"overview": {5, 50, noCeiling},
-		"pruning":  {3, 19, noCeiling},
+		"monitor":  {4, 31, noCeiling},
+		"overview": {4, 32, noCeiling},
+		"pruning":  {2, 16, noCeiling},
 	}},
 	{"job kinds", addDormantKinds, cells{
 		"checks, monitor": {2, 17, noCeiling},
 		"overview":        {2, 23, noCeiling},
-		"pruning":         {2, 18, noCeiling},
+		"pruning":         {1, 8, noCeiling},
 	}},
 	{"schedules", addSchedules, cells{
 		"checks, monitor, overview": {1, 40, noCeiling},
