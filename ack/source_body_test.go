@@ -221,11 +221,18 @@ func TestLetterSurvivesAnotherMessageWithItsKey(t *testing.T) {
 	}
 }
 
+// wrappedTransactions is a user's wrapper that has only InTx. Its transactions embed those of the store.
+type wrappedTransactions struct{ db *memory.Store }
+
+func (w wrappedTransactions) InTx(ctx context.Context, body func(context.Context, once.Tx) error) error {
+	return w.db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return body(ctx, struct{ *memory.Tx }{tx}) })
+}
+
 func TestWrapperWithItsOwnTransactionsHasCountsAndLetters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := newStore()
 		s := make(handFedSource) // it counts no deliveries
-		startOnce(t, s, answersOnly{db.Store}, ack.Options{AttemptLimit: 2}, fail)
+		startOnce(t, s, wrappedTransactions{db.Store}, ack.Options{AttemptLimit: 2}, fail)
 		m := ack.Message{ID: "d", Key: "a", Payload: []byte(strings.Repeat("x", once.MaxAnswerBytes))}
 		for _, isProvisional := range []bool{true, false} {
 			s <- m

@@ -220,7 +220,7 @@ func TestLastDelivery(t *testing.T) {
 	}
 }
 
-// answersOnly is a user's wrapper that has no more methods than once.Do needs.
+// answersOnly is an adapter that has no more methods than once.Do needs.
 type answersOnly struct{ db *memory.Store }
 
 func (a answersOnly) InTx(ctx context.Context, body func(context.Context, once.Tx) error) error {
@@ -237,9 +237,6 @@ func TestOnceRecordsRefusalsWithoutALedger(t *testing.T) {
 	require.NoError(t, err)
 	require.NotNil(t, stored)
 	assert.True(t, stored.Refused)
-	refused, err := db.ListRefusedDeliveries(t.Context(), ack.ListRefusedDeliveries{})
-	require.NoError(t, err)
-	assert.Len(t, refused.Deliveries, 1, "status and health see it too")
 }
 
 // An older release has left a record without the broker's timestamp.

@@ -59,7 +59,7 @@ func TestRunKeepsASleepThatBeginsAfterItsCheck(t *testing.T) {
 	run := decide(ops.Run)
 	run.Subject = subject
 	run.Seen = s.item(subject).Seen
-	_, err := ops.Do(t.Context(), lateWaker{store.Wrapper{Backend: s.db}, func() {
+	_, err := ops.Do(t.Context(), lateWaker{store.Wrap(s.db), func() {
 		s.Advance(time.Hour)
 		s.work()
 	}}, run)
