@@ -21,6 +21,9 @@ func postgresScript(schema string, state schemaState) (string, error) {
 	}
 	script := ""
 	for _, step := range steps {
+		if step.Version == stepsql.FencedStep && stepsql.NeedsFence(state.version) {
+			step.SQL = stepsql.WithPostgresFence(step.SQL, schema)
+		}
 		if step.Version > state.version {
 			script += stepsql.WithEscapeStrings(stepsql.GuardCreateSchema(step.SQL))
 		}
@@ -43,6 +46,9 @@ func sqliteScript(prefix string, state schemaState) (string, error) {
 	const setWAL = "PRAGMA journal_mode = WAL;\n"
 	script := ""
 	for _, step := range steps {
+		if step.Version == stepsql.FencedStep && stepsql.NeedsFence(state.version) {
+			step.SQL = stepsql.WithSQLiteFence(step.SQL, prefix)
+		}
 		if step.Version > state.version {
 			script += stepsql.ForOldSQLite(step.SQL)
 		}

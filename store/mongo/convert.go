@@ -214,6 +214,9 @@ func (c *converter) finish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := c.store.createSchema(ctx); err != nil { // no later release has used the store
+		return err
+	}
 	_, err = c.store.schema.DeleteOne(ctx, bson.M{"_id": firstFormatVersion, "conversion.pass": passesDone})
 	return err
 }

@@ -95,7 +95,8 @@
 //
 // The data is in countersign_rows and countersign_events, and the schema's version in
 // countersign_schema. They can't be sharded, but other collections of the same database can. The processes
-// tell each other what they are doing in countersign_coordination, which needs no backup.
+// tell each other what they are doing in countersign_coordination, which needs no backup. In a store that was
+// migrated from a release up to 0.13, the names of the collections with data end in _8: see docs/run/fence.md.
 //
 // # Shards
 //

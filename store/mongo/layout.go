@@ -42,13 +42,16 @@ func (s *Store) readLayout(ctx context.Context) (*layout, error) {
 // findLayout makes a store that nobody uses yet work on the layout that the database has.
 func (s *Store) findLayout(ctx context.Context) error {
 	found, err := s.readLayout(ctx)
+	if err == nil {
+		err = s.findCollections(ctx)
+	}
 	if err != nil || found == nil {
 		return err
 	}
 	if found.Progress.Stage != shardingDone {
 		return errShardingUnfinished
 	}
-	s.rows = s.shardedCollection()
+	s.rows = s.sharded
 	s.events = s.rows
 	s.directory = &directory{collectionOf: s.collectionOf}
 	// A router passes a change on only when it has heard from every shard, and an idle one speaks every ten seconds.
@@ -58,10 +61,6 @@ func (s *Store) findLayout(ctx context.Context) error {
 }
 
 func (s *Store) isSharded() bool { return s.directory != nil }
-
-func (s *Store) shardedCollection() *mongo.Collection {
-	return s.rows.Database().Collection(s.options.Prefix + "sharded")
-}
 
 // checkLayoutUnchanged is [engine.Options.Newer]. It tells a process that has outlived the conversion, or the step of a
 // later release, why its requests fail.

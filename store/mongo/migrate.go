@@ -3,6 +3,7 @@ package mongo
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign/store"
@@ -34,8 +35,8 @@ type step struct {
 //
 // Step 4 refuses that release, and those from 1c69713 to 1d212f7b, which know version 1. Release 6918a618 knows version 3.
 //
-// Step 5 begins the eighth format, and refuses all releases up to 0.13.
-var steps = []step{{oldestLibrary: 1, run: createRows}, {oldestLibrary: 1}, {oldestLibrary: 1}, {oldestLibrary: 3, run: recordOnly}, {oldestLibrary: 5, run: recordOnly}}
+// Step 5 begins the eighth format, and shuts out all releases up to 0.13: see fence.go.
+var steps = []step{{oldestLibrary: 1, run: createRows}, {oldestLibrary: 1}, {oldestLibrary: 1}, {oldestLibrary: 3, run: recordOnly}, {oldestLibrary: 5, run: fenceCollections}}
 
 // recordOnly is a step whose only effect is its document among the versions.
 func recordOnly(context.Context, *Store) error { return nil }
@@ -100,22 +101,73 @@ func (s *Store) runSteps(ctx context.Context) error {
 	if err := s.findLayout(ctx); err != nil {
 		return wrap(ctx, err, 0)
 	}
-	for i, step := range steps[min(found.Found, len(steps)):] {
-		if step.run == nil {
-			continue
-		}
-		v := version{Version: int64(found.Found + i + 1), OldestLibrary: int64(step.oldestLibrary), AppliedAt: s.systemTime().UnixMicro()}
-		if err := step.run(ctx, s); err != nil {
-			return wrap(ctx, fmt.Errorf("migration %d: %w", v.Version, err), 0)
-		}
-		if _, err := s.schema.InsertOne(ctx, v); err != nil && !hasCode(err, codeDuplicateKey) {
-			return wrap(ctx, fmt.Errorf("migration %d: %w", v.Version, err), 0)
-		}
+	if found.Found == 0 {
+		err = s.createSchema(ctx)
+	} else if found.Found < found.Known {
+		err = s.updateSchema(ctx, found.Found)
+	}
+	if err != nil {
+		return wrap(ctx, err, 0)
 	}
 	if err := s.checkCollections(ctx); err != nil {
 		return wrap(ctx, err, 0)
 	}
 	return wrap(ctx, s.checkIndexes(ctx, max(found.Found, found.Known)), 0)
+}
+
+// createSchema runs the steps for a new store, which needs no fence. It records the last one first, so that no other
+// process takes the store for that of an older release.
+func (s *Store) createSchema(ctx context.Context) error {
+	for i, step := range steps {
+		if step.run != nil && i+1 != fencedVersion {
+			if err := step.run(ctx, s); err != nil {
+				return fmt.Errorf("migration %d: %w", i+1, err)
+			}
+		}
+	}
+	for i, step := range slices.Backward(steps) {
+		if step.run != nil {
+			if err := s.recordStep(ctx, i+1); err != nil {
+				return fmt.Errorf("migration %d: %w", i+1, err)
+			}
+		}
+	}
+	return nil
+}
+
+// updateSchema runs the steps after a version.
+func (s *Store) updateSchema(ctx context.Context, from int) error {
+	if from < fencedVersion {
+		if err := s.refuseLiveProcesses(ctx); err != nil {
+			return err
+		}
+	}
+	for i := from; i < len(steps); i++ {
+		if steps[i].run == nil {
+			continue
+		}
+		err := steps[i].run(ctx, s)
+		if err == nil {
+			err = s.findCollections(ctx)
+		}
+		if err == nil {
+			err = s.recordStep(ctx, i+1)
+		}
+		if err != nil {
+			return fmt.Errorf("migration %d: %w", i+1, err)
+		}
+	}
+	return nil
+}
+
+func (s *Store) recordStep(ctx context.Context, number int) error {
+	_, err := s.schema.InsertOne(ctx, version{
+		Version: int64(number), OldestLibrary: int64(steps[number-1].oldestLibrary), AppliedAt: s.systemTime().UnixMicro(),
+	})
+	if hasCode(err, codeDuplicateKey) {
+		return nil
+	}
+	return err
 }
 
 func (s *Store) systemTime() time.Time {

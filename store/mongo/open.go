@@ -126,6 +126,7 @@ type Store struct {
 	options      Options
 	rows         *mongo.Collection // see collectionOf
 	events       *mongo.Collection
+	sharded      *mongo.Collection // is rows and events in the sharded layout
 	schema       *mongo.Collection
 	coordination *mongo.Collection // see coordinationOn
 	rivals       [ticketDocuments]rivals
@@ -295,6 +296,7 @@ func newStore(client *mongo.Client, o Options) *Store {
 		options: o,
 		rows:    db.Collection(o.Prefix + "rows"),
 		events:  db.Collection(o.Prefix + "events"),
+		sharded: db.Collection(o.Prefix + "sharded"),
 		schema:  db.Collection(o.Prefix+"schema", options.Collection().SetReadConcern(readconcern.Majority())),
 	}
 	s.coordination = s.coordinationOn(client)

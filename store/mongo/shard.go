@@ -98,9 +98,7 @@ const (
 )
 
 func (s *Store) shard(ctx context.Context, progress func(copied, total int64)) error {
-	// A snapshot could be older than the last commit through another router.
-	newest := options.Collection().SetReadConcern(readconcern.Majority())
-	c := &sharder{store: s, old: [2]*mongo.Collection{s.rows.Clone(newest), s.events.Clone(newest)}, sharded: s.shardedCollection().Clone(newest)}
+	c := &sharder{store: s}
 	c.directory.collectionOf = s.collectionOf
 	for {
 		isDone, err := c.step(ctx, progress)
@@ -117,6 +115,17 @@ func (s *Store) shard(ctx context.Context, progress func(copied, total int64)) e
 			return wrap(ctx, fmt.Errorf("converting to the sharded layout: %w", err), 0)
 		}
 	}
+}
+
+// findCollections must follow each migration, also that of another process, because it can move the collections.
+func (c *sharder) findCollections(ctx context.Context) error {
+	s := c.store
+	err := s.findCollections(ctx)
+	// A snapshot could be older than the last commit through another router.
+	newest := options.Collection().SetReadConcern(readconcern.Majority())
+	c.old = [2]*mongo.Collection{s.rows.Clone(newest), s.events.Clone(newest)}
+	c.sharded = s.sharded.Clone(newest)
+	return err
 }
 
 func isStepRepeatable(err error) bool {
@@ -142,6 +151,9 @@ func (c *sharder) step(ctx context.Context, report func(copied, total int64)) (i
 		return false, err
 	}
 	if _, err := c.store.schemaVersion(ctx); err != nil { // a later release may have begun the conversion
+		return false, err
+	}
+	if err := c.findCollections(ctx); err != nil {
 		return false, err
 	}
 	progress := found.Progress
@@ -191,8 +203,10 @@ func permanentCause(ctx context.Context, err error) *store.UnusableError {
 func (c *sharder) migrate(ctx context.Context) (isSharded bool, err error) {
 	current := newStore(c.store.client, c.store.options)
 	current.isRouted = c.store.isRouted
-	err = current.migrate(ctx)
-	return current.isSharded(), err
+	if err := current.migrate(ctx); err != nil {
+		return false, err
+	}
+	return current.isSharded(), c.findCollections(ctx)
 }
 
 // begin first does all that can fail for good, while the store can still be used.

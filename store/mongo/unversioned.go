@@ -31,6 +31,9 @@ func (s *Store) explainIndexConflict(err error) error {
 
 // restoreLayout writes the layout's document again if an empty store has lost it. The old collections still refuse writes then.
 func (s *Store) restoreLayout(ctx context.Context) error {
+	if err := s.findCollections(ctx); err != nil {
+		return err
+	}
 	wasSharded, err := (&sharder{store: s, old: [2]*mongo.Collection{s.rows, s.events}}).isFrozen(ctx)
 	if err != nil || !wasSharded {
 		return err
@@ -54,14 +57,14 @@ func (s *Store) restoreLayout(ctx context.Context) error {
 
 // checkShardedIsNew returns a *store.UnusableError unless the sharded collection has its indexes, and the store has no documents.
 func (s *Store) checkShardedIsNew(ctx context.Context) error {
-	problems, err := compareShardedIndexes(ctx, s.shardedCollection())
+	problems, err := compareShardedIndexes(ctx, s.sharded)
 	if err != nil {
 		return err
 	}
 	if err := migrate.Mismatch(len(steps), problems); err != nil {
 		return err
 	}
-	for _, collection := range []*mongo.Collection{s.shardedCollection(), s.rows, s.events} {
+	for _, collection := range []*mongo.Collection{s.sharded, s.rows, s.events} {
 		err := collection.Clone(options.Collection().SetReadConcern(readconcern.Majority())).FindOne(ctx, bson.D{}).Err()
 		if err == nil {
 			return &store.UnusableError{Reason: collection.Name() + " has documents"}

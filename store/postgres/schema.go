@@ -28,8 +28,8 @@ type Migration struct {
 	SQL           string // several statements, to be run in one transaction
 }
 
-// oldestLibrary says for each version which library may still use it. A step that no older one can live with also renames the tables
-// that they must not use any more: see MAINTAINING.md.
+// oldestLibrary says for each version which library may still use it. That does not stop a process that is running:
+// see MAINTAINING.md.
 var oldestLibrary = map[int]int{1: 1, 2: 1, 3: 1, 4: 1, 5: 1, 6: 1, 7: 1, 8: 7, 9: 7, 10: 7, 11: 7, 12: 7, 13: 7, 14: 13, 15: 13, 16: 13, 17: 13, 18: 18}
 
 // Migrations returns the schema's steps in order, in [DefaultSchema], for those
@@ -39,7 +39,8 @@ var oldestLibrary = map[int]int{1: 1, 2: 1, 3: 1, 4: 1, 5: 1, 6: 1, 7: 1, 8: 7, 
 //
 // The first step needs the right to create schemas, even if its schema exists. [Migrate] and the
 // SQL that "countersign migrate -dry-run" prints don't. Prefer those for a database that is in use:
-// they take their locks first, while these steps can deadlock with your transactions.
+// they take their locks first, while these steps can deadlock with your transactions. They also shut out the
+// running processes of older releases: see docs/run/fence.md.
 func Migrations() []Migration {
 	steps, err := MigrationsInSchema(DefaultSchema)
 	if err != nil {

@@ -35,7 +35,8 @@ func Migrate(ctx context.Context, db *sql.DB, opts *Options) error {
 // that its last statement adds to the table of versions. The database must be
 // UTF-8 and in WAL mode.
 //
-// The steps need SQLite 3.42. For the sqlite3 shell, use what "countersign migrate -dry-run" prints.
+// The steps need SQLite 3.42. For the sqlite3 shell, use what "countersign migrate -dry-run" prints. Unlike these
+// steps, that also shuts out the running processes of older releases: see docs/run/fence.md.
 func Migrations() []Migration {
 	all, err := MigrationsWithPrefix(DefaultPrefix)
 	if err != nil {

@@ -486,7 +486,8 @@ func assertSameIndexes(t *testing.T, at processes.Place) {
 	indexes := func(at processes.Place) map[string][]bson.D {
 		all := map[string][]bson.D{}
 		for _, c := range readMongo(t, at).Collections {
-			all[c.Name] = c.Indexes
+			name := strings.TrimSuffix(c.Name, "_8") // a moved collection follows its fence, and replaces it here
+			all[name] = c.Indexes
 		}
 		return all
 	}

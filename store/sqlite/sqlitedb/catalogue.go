@@ -33,7 +33,7 @@ var typeNames = map[driver.Type]string{driver.Integer: "INTEGER", driver.Text: "
 var whereClause = regexp.MustCompile(`(?is)\)\s*WHERE\b(.*)`)
 
 // checkTables returns a *store.UnusableError if the file lacks a table, a column, an index or a
-// trigger that the engine needs. It reads no records.
+// trigger that the engine needs. It reads no records. It also calls [Store.findFence].
 func (s *Store) checkTables(ctx context.Context, sess session, version int) error {
 	tables := engine.Tables()
 	names := make([]string, len(tables))
@@ -57,6 +57,9 @@ func (s *Store) checkTables(ctx context.Context, sess session, version int) erro
 		return err
 	}
 	if err := catalogue.Check(tables, version); err != nil {
+		return err
+	}
+	if err := s.findFence(ctx, sess); err != nil {
 		return err
 	}
 	return s.checkTriggers(ctx, sess)

@@ -25,6 +25,8 @@ type transaction struct {
 
 	written int   // bytes, about
 	failed  error // of the database
+
+	isFenceOpen bool
 }
 
 // Now implements [driver.Reader].
@@ -99,6 +101,9 @@ func (t *transaction) readSome(ctx context.Context, r *driver.Read, n int, args 
 func (t *transaction) Write(ctx context.Context, writes ...driver.Write) error {
 	for _, w := range writes {
 		for rest := w.Values; len(rest) > 0; {
+			if err := t.setFenceOpen(ctx, true); err != nil {
+				return err
+			}
 			n := min(len(rest)/w.Width, rowsAtOnce(w.Change))
 			args := rest[:n*w.Width]
 			rest = rest[len(args):]
@@ -116,6 +121,9 @@ func (t *transaction) Write(ctx context.Context, writes ...driver.Write) error {
 
 // DeleteAll implements [driver.Tx].
 func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ...any) (n int, err error) {
+	if err := t.setFenceOpen(ctx, true); err != nil {
+		return 0, err
+	}
 	err = t.s.exec(ctx, t.texts.deleteAll(table, len(key)), key)
 	if err == nil {
 		err = t.s.query(ctx, "SELECT changes()", nil, func(v []sqldriver.Value) error {

@@ -63,6 +63,8 @@ type texts struct {
 	prefix string
 	lock   string // a write that changes nothing: it takes the write lock
 	made   sync.Map
+
+	setFence string // empty unless the file has a fence: see fence.go
 }
 
 func newTexts(prefix string) *texts {

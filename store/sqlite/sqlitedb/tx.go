@@ -177,7 +177,9 @@ func (j joined) Transact(ctx context.Context, body func(context.Context, driver.
 		return err
 	}
 	r := &savedTransaction{transaction: t.store.on(t.s)}
-	err = body(ctx, r)
+	if err = body(ctx, r); err == nil {
+		err = r.setFenceOpen(ctx, false)
+	}
 	if end := r.end(ctx, err != nil); err == nil {
 		err = end
 	}

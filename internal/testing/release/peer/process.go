@@ -57,7 +57,7 @@ func BuildInto(t testing.TB, folder string) Program {
 
 // A Database says what a process opens.
 type Database struct {
-	Kind    string // sqlite, postgres or mongo
+	Kind    string // sqlite, postgres, mongo, or sharded for MongoDB in that layout
 	Address string // of the server
 	Name    string // of the file, the schema or the database
 }

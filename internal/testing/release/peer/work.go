@@ -15,8 +15,10 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"
@@ -47,6 +49,9 @@ const (
 	Finish  Verb = "finish"  // finishes the deliveries that Admit has reserved
 	Work    Verb = "work"    // completes the jobs that are due
 	Publish Verb = "publish" // publishes the effects that are due
+	Prune   Verb = "prune"   // deletes the jobs that have ended, without writing a cursor
+	Retain  Verb = "retain"  // a pass of retention that deletes all that it can
+	Listed  Verb = "listed"  // returns the names of the live processes that the store lists
 	Verify  Verb = "verify"  // returns what is wrong with the store
 )
 
@@ -70,6 +75,14 @@ func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string
 		return w.work(ctx)
 	case Publish:
 		return w.publish(ctx)
+	case Prune:
+		return w.prune(ctx, ids)
+	case Retain:
+		policy := retention.Policy{Answers: time.Nanosecond, Jobs: time.Nanosecond, Effects: time.Nanosecond}
+		_, err := retention.PruneAll(ctx, w.engine(), policy, nil)
+		return nil, err
+	case Listed:
+		return w.listed(ctx)
 	case Verify:
 		return w.verify(ctx)
 	}
@@ -212,6 +225,29 @@ func (w Worker) work(ctx context.Context) (done []string, err error) {
 			done = append(done, strings.Trim(string(job.Payload), `"`))
 		}
 	}
+}
+
+// prune returns the namespaces in which it has pruned something.
+func (w Worker) prune(ctx context.Context, ids []string) (done []string, _ error) {
+	for _, id := range ids {
+		old := occurrence.PruneOccurrences{Scope: namespaceOf(id).Scope(), State: occurrence.Completed, Age: time.Nanosecond}
+		count, err := w.DB.PruneOccurrences(ctx, old)
+		if err != nil {
+			return done, err
+		}
+		if count > 0 {
+			done = append(done, namespaceOf(id).Name)
+		}
+	}
+	return done, nil
+}
+
+func (w Worker) listed(ctx context.Context) (names []string, _ error) {
+	list, err := ops.ReadProcesses(ctx, w.DB)
+	for _, p := range list.Processes {
+		names = append(names, p.Name)
+	}
+	return names, err
 }
 
 func (w Worker) engine() (s engine.Store) {

@@ -28,7 +28,7 @@ func (t *Texts) LockUnchanged(c contended.Condition, queues []any) *Statement {
 	made := t.text("lock unchanged", []shape{rows}, func(b *builder) *text {
 		b.n = len(queues)
 		list := b.list(columnsOf(table, given), rows)
-		isInRange := fmt.Sprintf("x.%s BETWEEN w.c%d AND w.c%d", table.Columns[counter].Name, len(given)-2, len(given)-1)
+		isInRange := fmt.Sprintf("x.%s BETWEEN w.v%d AND w.v%d", table.Columns[counter].Name, len(given)-2, len(given)-1)
 		byKey := &driver.Query{Table: table, Equal: table.Key, Lock: true}
 		scan, _ := b.scan(shape{of: byKey}, listed(table.Key), isUnchanged(table, c.Unchanged), isInRange)
 		hasAll := fmt.Sprintf("(SELECT pg_catalog.count(*) FROM (%s) w CROSS JOIN LATERAL (SELECT 1 FROM %s) o) = %s", list, scan, b.parameter("bigint"))

@@ -19,6 +19,8 @@ import (
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
+	driver "go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
 func main() {
@@ -50,6 +52,14 @@ func open(ctx context.Context, kind, address, name string) (store.Backend, error
 		return sqlite.Open(ctx, name, &sqlite.Options{BusyTimeout: time.Minute})
 	case "postgres":
 		return postgres.Open(ctx, address, &postgres.Options{Schema: name, BusyTimeout: time.Minute})
+	case "sharded":
+		client, err := driver.Connect(options.Client().ApplyURI(address))
+		if err == nil {
+			err = mongo.Shard(ctx, client, &mongo.Options{Database: name}, nil)
+		}
+		if err != nil {
+			return nil, err
+		}
 	}
 	return mongo.Open(ctx, address, &mongo.Options{Database: name, BusyTimeout: time.Minute})
 }
