@@ -254,7 +254,9 @@ var excusedDamages = []string{
 	// Other cases call these. Record is RecordOccurrences for one job, and a transaction can't observe.
 	`\.(Atomically|InTx|Close|Telemetry|Record|SubjectKey.*)$`,
 	`\btx\.ObserveOccurrences\b`,
-	`^tx\.SendMessages$`, // group "messages"
+	`^tx\.SendMessages$`,      // group "messages"
+	`\.(Signal|Cancel)Flow\b`, // group "flows"
+	`\.WakeEffect$`,           // it returns no fields, and package ops tests it
 
 	// A backend's transactions need not have its optional interfaces.
 	`^tx\.(BuildIndex|ConfigureLimitKey|DropObserver|EraseAnswer|EraseOccurrence|WakeOccurrence)`,
@@ -268,8 +270,12 @@ var excusedDamages = []string{
 	// Only the steps of flows set it, and the scripts run no flows.
 	`\.UncountedAttempts\b`,
 
-	// A server sets this in requests. No store returns it.
+	// Only the claims of a server get these.
 	`\.Lease\.WithoutFlows `,
+	`\.ClaimOccurrences\[]\.AttemptLimit `,
+
+	// These fields of requests are hints, which a store may ignore.
+	`\.(LoadOwner\.Unconfirmed|ReadEvents\.SkipsUnlisted|ObserveOccurrences\.BeforeSnapshot) `,
 
 	// It only saves reads. A store may return all receipts.
 	`\.OnlyCurrentRound `,

@@ -211,7 +211,7 @@ var jobOperations = []operation{
 			return errorOf(workersOf(db).ExpireAbsent(ctx, attendance))
 		}, s.hasLostLease(s.claimJob())}
 	}},
-	{name: "flow.Signal.SendOnce", covers: []string{"Send"}, prepare: func(s *scene) work {
+	{name: "flow.Signal.SendOnce", covers: []string{"Send", "SignalFlow"}, prepare: func(s *scene) work {
 		ref := s.startFlow()
 		var news, answers counter // a duplicate shows that the first pod has committed before it froze
 		return work{func(ctx context.Context, db *store.Database) error {
@@ -220,7 +220,7 @@ var jobOperations = []operation{
 			return nil
 		}, func() int { return max(news.load(), answers.load()) }}
 	}},
-	{name: "flow.Ref.Cancel", covers: []string{"Cancel"}, prepare: func(s *scene) work {
+	{name: "flow.Ref.Cancel", covers: []string{"Cancel", "CancelFlow"}, prepare: func(s *scene) work {
 		ref := s.startFlow()
 		return work{do: func(ctx context.Context, db *store.Database) error { return ref.Cancel(ctx, db, "too late") }}
 	}},
