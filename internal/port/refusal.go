@@ -46,7 +46,7 @@ func TelemetryOf(db any) countersign.Telemetry {
 }
 
 func hidesError(db any, what string) error {
-	const reason = "is a %T, which embeds a store as an interface, and so hides %s: " +
+	const reason = "is a %T, which hides %s, because it or a wrapper in it embeds a store as an interface: " +
 		"let it embed store.Wrapper from store.Wrap, or the store's own type"
 	return &countersign.MalformedError{Field: "store", Reason: fmt.Sprintf(reason, db, what)}
 }

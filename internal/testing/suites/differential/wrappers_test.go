@@ -127,7 +127,7 @@ func TestPlainWrappersAreNamedWithTheRemedy(t *testing.T) {
 			}
 			for _, err := range refusals {
 				require.ErrorIs(t, err, countersign.ErrRefused, name)
-				assert.Regexp(t, name+`.*store\.Wrapper`, err.Error())
+				assert.Regexp(t, `differential\.\w+Wrapper.*store\.Wrapper`, err.Error(), name)
 			}
 		}
 		assert.Equal(t, before, exportOf(t, engineOf(db)))
@@ -149,7 +149,8 @@ func TestNoWrapperHidesAnUnfinishedErasure(t *testing.T) {
 			all[name] = wrap(db)
 		}
 		for name, wrap := range plainWrappers {
-			assert.Equal(t, http.StatusServiceUnavailable, healthOf(t, wrap(db)), "%s is refused", name)
+			_, err := observe.New(wrap(db), observe.Options{}).Status(t.Context())
+			assert.ErrorContains(t, err, "let it embed store.Wrapper", name)
 		}
 		for name, s := range all {
 			assert.Equal(t, http.StatusOK, healthOf(t, s), name)
