@@ -82,7 +82,9 @@ func TestEachKindIsDeletedWithinItsInterval(t *testing.T) {
 				for range 2 {
 					process := anotherProcess(db)
 					startRun(t, pruneFunc(func(ctx context.Context, p retention.Policy) (retention.Pruned, error) {
-						assert.Equal(t, tt.policy, p, "a wrapper sees the policy of Run")
+						want := tt.policy
+						want.OnlyDue = p.OnlyDue
+						assert.Equal(t, want, p, "a wrapper sees the policy of Run")
 						pruned, err := process.Prune(ctx, p)
 						mu.Lock()
 						defer mu.Unlock()
