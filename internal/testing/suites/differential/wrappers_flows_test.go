@@ -2,12 +2,14 @@ package differential
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -212,5 +214,21 @@ func TestWrapperThatHidesFlowsIsNamedWithTheRemedy(t *testing.T) {
 		require.ErrorIs(t, err, countersign.ErrRefused)
 		assert.Regexp(t, `plainWrapper.*store\.Wrapper`, err.Error())
 	}
+	assert.Equal(t, before, exportOf(t, engineOf(opened)))
+}
+
+func TestWorkerThatCannotRunFlowsClaimsNone(t *testing.T) {
+	t.Parallel()
+	opened := openEmpty(t, memoryHarness())
+	db := backendOf(t, opened)
+	_, err := orderFlow.Start(t.Context(), db, "lamp", nil)
+	require.NoError(t, err)
+	before := exportOf(t, engineOf(opened))
+
+	worker := newQuietWorker(adapter.Of(db)) // as a wrapper with a named field
+	orderFlow.Handle(worker, func(*flow.Run, string) (string, error) { return "", nil })
+	_, err = worker.RunDue(t.Context())
+	require.ErrorIs(t, err, errors.ErrUnsupported)
+	assert.ErrorContains(t, err, "let it embed store.Wrapper")
 	assert.Equal(t, before, exportOf(t, engineOf(opened)))
 }
