@@ -44,8 +44,11 @@ func (d *diagnosis) checkStuck() error {
 	case ops.GatePlace:
 		err = d.addCalls(&f)
 	case ops.TriggerPlace:
-		f.Advice = "A quarantined job is not tried again by itself. Repair the cause, and then retry."
+		f.Advice = "A quarantined job is not tried again by itself."
 		err = d.addFailures(&f, d.filterFor(occurrence.Quarantined), stuck)
+		if f.remedy == ops.Retry { // a job that was stopped or given up can only be cancelled
+			f.Advice += " Repair the cause, and then retry."
+		}
 	case ops.ProjectionPlace, ops.ObserverPlace:
 		err = d.addFailures(&f, d.filterFor(occurrence.Quarantined), stuck)
 	default:

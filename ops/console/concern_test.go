@@ -7,10 +7,12 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
@@ -227,4 +229,17 @@ func TestOutboxCardHasTheTrueSizeTheErrorAndSendNow(t *testing.T) {
 	require.Empty(t, claim())
 	overview.click("Send now").submit("reason", "the broker is back")
 	assert.Len(t, claim(), 3)
+}
+
+func TestCardAdvisesOnlyARetryThatIsOffered(t *testing.T) {
+	for failure, isAdvised := range map[string]bool{"no address": true, jobstep.StoppedWithSteps: false} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newNight(t, occurrence.JobOptions{Attempts: 1})
+			n.record("order", 2, failure, occurrence.RecordOptions{})
+			n.work()
+			overview := n.ann.get("").text()
+			require.Contains(t, overview, "2 jobs are quarantined")
+			assert.Equal(t, isAdvised, strings.Contains(overview, "and then retry"), failure)
+		})
+	}
 }
