@@ -96,7 +96,11 @@ func TestArgumentsOfImport(t *testing.T) {
 		assert.Equal(t, export, again, c.line)
 	}
 	t.Setenv(commonVariable, "never.db")
-	for line, want := range map[string]string{"never.db typo": "no such file", "typo.jsonl": "no such file", "source.db dump": "not empty", "never.db source.db": "line 1", "dump source.db": "not a database"} {
+	require.NoError(t, os.WriteFile("other.json", []byte(`{"a": 1}`), 0o600))
+	for line, want := range map[string]string{
+		"never.db typo": "no such file", "typo.jsonl": "no such file", "source.db dump": "not empty", "never.db source.db": "line 1",
+		"dump source.db": "not a database", "dump new.db": "the database comes before it", "never.db other.json": "no export",
+	} {
 		code, _, errs := runCommand(t, "", strings.Fields("import "+line)...)
 		assert.Equal(t, exitError, code, line)
 		assert.Contains(t, errs, want, line)

@@ -3,6 +3,7 @@ package command
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 
 	"github.com/countersign/countersign/internal/operating/connstring"
@@ -23,6 +24,9 @@ func importAll(ctx context.Context, c *call) (_ bool, err error) {
 			return false, c.misused("the database comes first, and then the file")
 		}
 		file, err := os.Open(c.args[0]) // before the database, so that a wrong path creates nothing
+		if errors.Is(err, os.ErrNotExist) {
+			return false, fmt.Errorf("%w: the last argument must be the export, and the database comes before it", err)
+		}
 		if err != nil {
 			return false, err
 		}

@@ -138,13 +138,16 @@ type importedLine struct {
 
 func importedRow(tables map[string]*driver.Table, found importedLine) (*driver.Table, []any, error) {
 	t := tables[found.Table]
-	if t == nil {
-		return nil, nil, fmt.Errorf("there is no table %.80q", found.Table)
+	switch {
+	case found.Table == "":
+		return nil, nil, errors.New("names no table: is the file no export?")
+	case t == nil:
+		return nil, nil, fmt.Errorf("names the unknown table %.80q", found.Table)
 	}
 	row := make([]any, len(t.Columns))
 	for name := range found.Row {
 		if !slices.ContainsFunc(t.Columns, func(c driver.Column) bool { return c.Name == name }) {
-			return nil, nil, fmt.Errorf("table %s has no column %.80q", t.Name, name)
+			return nil, nil, fmt.Errorf("names the unknown column %.80q of table %s", name, t.Name)
 		}
 	}
 	for i, c := range t.Columns {
