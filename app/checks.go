@@ -51,7 +51,7 @@ const (
 	warnOtherQueue = "app: jobs or flows are stored in a queue that this service does not work on: " +
 		"set Options.Scope to that queue or to its whole event store, unless another service handles them"
 	warnNoWorker = "app: work is waiting that no listed process handles, and this process has the role web: " +
-		"run a process with the role worker or both, with its handlers and its publisher, unless one of an older release does that work; " +
+		"run a process with the role worker or both, with its handlers and its publisher; " +
 		"calls of RunDue are not listed, so if they do that work, check that they still come"
 )
 

@@ -1,4 +1,4 @@
-# The library overwrites a private field of database/sql, and relies on the events of MongoDB's driver. A new release
+# The library relies on the errors of Postgres's drivers, and on the events of MongoDB's driver. A new release
 # can break that without any commit here, so these tests run on a schedule.
 name: Weekly
 

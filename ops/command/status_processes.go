@@ -63,7 +63,7 @@ func (c *call) printProcesses(list ops.ProcessList, all []ops.Backlog) error {
 		}
 	}
 	if len(unhandled) > 0 {
-		fmt.Fprintln(c.out, "\nno listed process handles these (calls of RunDue or CatchUp, and processes of older releases are not listed):")
+		fmt.Fprintln(c.out, "\nno listed process handles these (calls of RunDue or CatchUp are not listed):")
 		fmt.Fprintf(c.out, "  %s\n", processtext.Join(unhandled, mostUnhandled, "\n  "))
 	}
 	return nil

@@ -52,7 +52,7 @@ func TestStatusListsProcesses(t *testing.T) {
 		require.NoError(t, err)
 		out = s.run(0, "status")
 		assert.Regexp(t, `no listed process handles these \(calls of RunDue .*\n  job trigger/default/default/export\n`, out)
-		assert.Contains(t, out, "1 worker that is not listed, perhaps of an older release: older (calls of RunDue")
+		assert.Contains(t, out, "1 worker that is not listed: older (calls of RunDue")
 		out = s.run(0, "status -json")
 		for _, want := range []string{`"no_listed_process":true`, `{"kind":"process","name":"shop",`, `"silent":true`, `{"kind":"unlisted_worker","name":"older",`} {
 			assert.Contains(t, out, want)

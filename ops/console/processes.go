@@ -65,7 +65,7 @@ func (d *diagnosis) adviseOnRunner(f *finding, p ops.Place) {
 		f.Advice += check
 		return
 	case p.NoListedProcess:
-		f.Advice += "No listed process handles it. " + check + " Processes of older releases are not listed. Nor are calls of RunDue or CatchUp."
+		f.Advice += "No listed process handles it. " + check + " Calls of RunDue or CatchUp are not listed."
 		if p.Kind == ops.ObserverPlace {
 			f.Advice += " If you have removed or renamed the observer, end this with the command drop-observer."
 		}

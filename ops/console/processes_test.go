@@ -25,8 +25,8 @@ func TestProcessesSayWhoHandlesLateWork(t *testing.T) {
 		overview := n.ann.get("").text()
 		assert.Contains(t, overview, "No listed process handles it. "+missingWorkerAdvice)
 		assert.Regexp(t, `no listed process handles it\s*\(calls of RunDue are not listed\)`, overview)
-		assert.Contains(t, overview, "Nor are calls of RunDue")
-		assert.Contains(t, n.ann.get("?page=processes").text(), "Nor are calls of RunDue")
+		assert.Contains(t, overview, "Calls of RunDue or CatchUp are not listed")
+		assert.Contains(t, n.ann.get("?page=processes").text(), "Calls of RunDue or CatchUp are not listed")
 
 		var running sync.WaitGroup
 		t.Cleanup(running.Wait)

@@ -49,8 +49,7 @@ type Column struct {
 // Integer counts as 8.
 //
 // A later release can add tables, indexes, and columns at the end, which are Optional. A row that was
-// written before has no value there. An older release can work on the same rows, and then its
-// tables lack these columns.
+// written before has no value there.
 //
 // A later release can also raise the MaxBytes of a column, or remove that limit, and says so in docs/run/upgrading.md. It never lowers
 // one. If your columns have lengths, compare them with MaxBytes whenever you look for missing tables. Widen those that are too short, and

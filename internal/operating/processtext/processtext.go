@@ -104,7 +104,7 @@ func Notes(list ops.ProcessList) []string {
 	}
 	if n := len(list.Unlisted); n > 0 {
 		holders := backlog.Counted(n, "worker that is", "workers that are")
-		const text = "jobs are leased to %s not listed, perhaps of an older release: %s (calls of RunDue are not listed either)"
+		const text = "jobs are leased to %s not listed: %s (calls of RunDue are not listed either)"
 		notes = append(notes, fmt.Sprintf(text, holders, Join(list.Unlisted, mostExamples, ", ")))
 	}
 	return notes
