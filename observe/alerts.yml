@@ -160,8 +160,8 @@ groups:
         annotations:
           summary: "{{ $value }} effects {{ $labels.kind }} could not be published"
           description: >-
-            The later effects of the same owners are published without them. `countersign list` has their subjects, and `countersign show SUBJECT` the last error
-            of one. Correct the cause, and then run `countersign retry -reason WHY SUBJECT`.
+            Later messages with the same key wait until each is retried or skipped. The later effects of owners are published without them.
+            `countersign list` has their subjects, and `countersign show SUBJECT` the last error of one. Correct the cause, and then run `countersign retry -reason WHY SUBJECT`.
 
       - alert: CountersignOutcomeUnknown
         expr: max by (job) (countersign_messages_unknown_outcome) > 0

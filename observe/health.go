@@ -96,6 +96,7 @@ type waiting struct {
 	Effects struct {
 		OldestSeconds float64 `json:"oldest_seconds"`
 		Parked        int     `json:"parked"`
+		HeldKeys      int     `json:"held_keys,omitzero"`
 		Messages      int     `json:"messages,omitzero"`
 		Failing       int     `json:"failing,omitzero"`
 	} `json:"effects"`
@@ -189,6 +190,9 @@ func (h *health) check(l Limits) {
 	if l.Stuck && h.Total.Stuck > 0 {
 		h.Problems = append(h.Problems, "records that need an operator: "+backlog.Number(h.Total.Stuck, h.Total.AtLeast))
 	}
+	if l.Stuck && h.Effects.HeldKeys > 0 {
+		h.Problems = append(h.Problems, "outbox keys whose later messages wait for a parked one: "+backlog.Number(h.Effects.HeldKeys, false))
+	}
 	if l.Stuck && h.hasFailure {
 		h.Problems = append(h.Problems, "a delivery was given up in the last hour, and can be reopened")
 	}
@@ -268,6 +272,7 @@ func (w *waiting) add(p backlog.Place, now time.Time) {
 		w.Schedules.OldestSeconds = max(w.Schedules.OldestSeconds, age)
 	case ops.RelayPlace:
 		w.Effects.Parked += p.Stuck
+		w.Effects.HeldKeys += p.HeldKeys
 		w.Effects.Messages += p.Messages
 		w.Effects.Failing += p.Failing
 		w.Effects.OldestSeconds = max(w.Effects.OldestSeconds, age)

@@ -32,8 +32,10 @@
 //     retried while the later ones wait. Other owners are not affected.
 //   - Kinds of effects share [Options].Concurrency, and leave a part of it free for each other. So a receiver
 //     that hangs or is slow does not delay the other kinds.
-//   - An effect that keeps failing is parked with its reason. The later ones are then published, and an operator
-//     decides what becomes of it: see [Operations]. A [Message] is retried for as long as its error may be temporary.
+//   - An effect that keeps failing is parked with its reason. The later ones of its owner are then published, and an
+//     operator decides what becomes of it: see [Operations].
+//   - A [Message] is retried for as long as its error may be temporary. If it is parked, the later messages with its
+//     key wait until an operator retries or skips it.
 //   - An effect that kills its relay's process is soon published alone, so that it uses up only its own attempts.
 //     In the end it is parked, even if it is a [Message].
 //   - An effect with a time (NotBefore) is published after that time, and delays no others.

@@ -17,7 +17,8 @@ import (
 // An answer with a status from 200 to 299 means that the effect was applied. The statuses 400, 410, 413, 415 and 422
 // say that the request itself is wrong, and park the effect. After any other answer it is sent again later, also after
 // 401 and 404, which a wrong setting of either side causes. The next attempt waits at least as long as the header
-// Retry-After says, up to 24 hours.
+// Retry-After says, up to 24 hours. A parked [Message] holds up its key, so name the status of a final refusal in
+// RejectedStatus.
 //
 // If the receiver uses [github.com/countersign/countersign/idempotency.Handler], its problem "refused" (409) means
 // rejected. Its problem "key-reused" (422) parks the effect, because an earlier attempt may have been applied. So does a

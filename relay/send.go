@@ -40,7 +40,8 @@ type Message struct {
 // backend or integration. If it is the store itself, the messages commit together, in a transaction of their own.
 //
 // Each message is published at least once, always with the same [Publication].ID. After an error of the publisher it is
-// tried again without a limit, unless that error is [Never] or [Rejected]. Later messages with its key wait meanwhile.
+// tried again without a limit, unless that error is [Never] or [Rejected]. Later messages with its key wait meanwhile,
+// and also while it is parked.
 //
 // A key is locked until the transaction ends, like a row that you update. One call locks its keys in a fixed order, so pass
 // all messages to one call if you can. A call takes at most [durable.MaxCommitItems] messages of [durable.MaxCommitBytes]

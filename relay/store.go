@@ -57,8 +57,8 @@ type Operations interface {
 	// ListParked returns the parked effects, the longest parked first.
 	ListParked(ctx context.Context, req ListParked) (Page, error)
 
-	// RetryParked makes a parked effect pending again, with new attempts. If the effect is not parked, the
-	// error is a [*NotParkedError].
+	// RetryParked makes a parked effect pending again, with new attempts. The messages that have waited for it follow
+	// it. If the effect is not parked, the error is a [*NotParkedError].
 	RetryParked(ctx context.Context, req ResolveParked) (Settled, error)
 
 	// SkipParked gives up a parked effect: it gets a receipt with the outcome rejected, and is never
@@ -341,6 +341,11 @@ type EffectStatus struct {
 	// IsRetried says that Attempts is not zero, and leaves out the attempts before an operator's retry.
 	IsRetried bool `json:",omitzero"`
 
+	// HoldsKey says that it is a parked message, for which the later messages with its key wait. HeldBy is the id of
+	// that message, in the status of each one that waits.
+	HoldsKey bool   `json:",omitzero"`
+	HeldBy   string `json:",omitzero"`
+
 	Receipt    *durable.Receipt // without its payload; nil while the effect is pending
 	ReceivedAt time.Time        // the store's time of the receipt
 }
@@ -376,6 +381,9 @@ type Parked struct {
 	ParkedAt time.Time
 	Error    string // of the last attempt
 	Origin   Origin `json:",omitzero"`
+
+	// HoldsKey says that the later messages with its key wait until it is retried or skipped.
+	HoldsKey bool `json:",omitzero"`
 
 	// Operator is who has retried the effect last, before it was parked again, and Reason is what they have
 	// said.

@@ -42,7 +42,7 @@ const (
 
 // unmarkedTables are the tables in which the test plants no marker, and why.
 var unmarkedTables = map[string]string{
-	"owners": "ids", "occurrence_ids": "hashes", "relay_marks": "ids", "unique_keys": "ids", "paged_checkpoints": "ids",
+	"owners": "ids", "occurrence_ids": "hashes", "timers": "ids", "unique_keys": "ids", "paged_checkpoints": "ids",
 	"event_stores": "the program's", "definitions": "the program's", "sequences": "the program's", "observers": "the program's",
 	"triggers": "the program's", "queues": "the program's", "queue_triggers": "the program's", "store": "the library's",
 	"acts": "the operators'", "closed_owners": "the operators'",

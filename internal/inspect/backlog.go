@@ -123,6 +123,9 @@ type EffectDetail struct {
 	IsPendingCut bool      // there are more of them than were counted
 	Retrying     int       // of Pending, those whose last attempt has failed
 	RetryAt      time.Time // the first of their next attempts
+
+	HeldKeys int                 // parked messages that hold their keys
+	Holder   countersign.Subject // the first of them
 }
 
 // An ObserverBacklog is what waits for one observer.

@@ -12,6 +12,7 @@ const (
 	EffectIsBehind               // it waits for an earlier effect of its owner
 	EffectIsTimer                // its own time has not come
 	EffectIsParked               // it needs another decision
+	EffectIsHeld                 // it waits for a parked message with its key
 	EffectHasEnded               // it has a receipt
 	EffectIsUnknown              // there is no such effect
 )

@@ -52,6 +52,9 @@ func (d *diagnosis) checkStuck() error {
 	case ops.ProjectionPlace, ops.ObserverPlace:
 		err = d.addFailures(&f, d.filterFor(occurrence.Quarantined), stuck)
 	default:
+		if g.HeldKeys > 0 {
+			f.Advice = "Later messages with the same key wait for a parked message. Retry or skip it, and they follow."
+		}
 		err = d.addFailures(&f, d.filterFor(""), stuck)
 	}
 	d.add(f)

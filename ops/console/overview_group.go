@@ -90,6 +90,7 @@ func (g *group) add(p ops.Place, now time.Time, maxAge time.Duration, isUrgent b
 	g.WaitsFor = cmp.Or(g.WaitsFor, p.WaitsFor)
 	g.Error = cmp.Or(g.Error, p.Error)
 	g.FailingItem = cmp.Or(g.FailingItem, p.FailingItem)
+	g.HeldKeys += p.HeldKeys
 	g.Next = earlier(g.Next, p.Next)
 	g.RetryAt = earlier(g.RetryAt, p.RetryAt)
 	g.FailingSince = earlier(g.FailingSince, p.FailingSince)

@@ -20,7 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A backedUpDriver counts what Postgres would read of marks and leases beside an old snapshot: each entry that was ever written.
+// A backedUpDriver counts what Postgres would read of due owners and timers beside an old snapshot: each entry that was ever written.
 type backedUpDriver struct {
 	driver.Driver
 	snapshot int64
@@ -43,7 +43,9 @@ func (d *backedUpDriver) Transact(ctx context.Context, body func(context.Context
 func (d *backedUpDriver) Read(ctx context.Context, reads ...*driver.Read) error {
 	err := d.Driver.Read(ctx, reads...)
 	for _, r := range reads {
-		if d.entries[r.Table] != nil && !r.Single() {
+		// The scans for new kinds are left out. They get a share of the time, which stands still here.
+		isRange := r.Table.Name == "timers" || r.Index != nil && r.Index.Name == "owners_due" && r.Equal+r.After > 1
+		if isRange && d.entries[r.Table] != nil {
 			d.scan(ctx, r)
 		}
 	}
@@ -57,7 +59,7 @@ func (d *backedUpDriver) scan(ctx context.Context, r *driver.Read) {
 		given := r.LookUps.Row(i)
 		one := driver.Read{Query: r.Query, LookUps: driver.Rows{Width: len(given), Values: given}, Limit: r.Limit}
 		_ = d.Driver.Read(ctx, &one) // the caller has returned the error
-		isByKind := r.Table.Columns[r.Order()[0]].Name == "kind"
+		isByKind := r.Table.Columns[r.Order()[0]].Type == driver.Text
 		key := func(e indexEntry) []any {
 			if isByKind {
 				return []any{e.kind, e.at}
@@ -91,9 +93,9 @@ func (d *backedUpDriver) scan(ctx context.Context, r *driver.Read) {
 func entryOf(t *driver.Table, columns []int, row []any) (e indexEntry) {
 	for i, c := range columns {
 		switch t.Columns[c].Name {
-		case "kind":
+		case "kind", "due_kind":
 			e.kind, _ = row[i].(string)
-		case "at":
+		case "at", "due_at":
 			e.at, _ = row[i].(int64)
 		}
 	}
@@ -112,7 +114,7 @@ func (tx backedUpTx) Now(ctx context.Context) (time.Time, error) {
 
 func (tx backedUpTx) Write(ctx context.Context, writes ...driver.Write) error {
 	for _, w := range writes {
-		isQueue := w.Table.Name == "relay_marks" || w.Table.Name == "relay_leases"
+		isQueue := w.Table.Name == "timers" || w.Table.Name == "owners"
 		for i := 0; isQueue && w.Kind != driver.Delete && i < w.Len(); i++ {
 			if e := entryOf(w.Table, w.Given(), w.Row(i)); e.at != 0 {
 				tx.d.entries[w.Table] = append(tx.d.entries[w.Table], e)
@@ -234,7 +236,7 @@ func TestNothingElseWaitsBesideAnOldSnapshot(t *testing.T) {
 			sendLate(o)
 			return 0
 		},
-		"a key whose marks are shared": func(o *backedUpOutbox) time.Duration {
+		"a key that was busy": func(o *backedUpOutbox) time.Duration {
 			o.send(20, relay.Message{Key: "busy"})
 			for range 20 {
 				o.publish()

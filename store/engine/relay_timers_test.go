@@ -52,11 +52,11 @@ func (o *backedUpOutbox) sendWhileAhead(count int) {
 	o.driver.lateness = 0
 }
 
-func TestIdleClaimsReadDistantTimersAboutOnceAMinute(t *testing.T) {
+func TestIdleClaimReadsOneDistantTimer(t *testing.T) {
 	besideDistantTimers(t, func(o *backedUpOutbox) {
 		before := o.driver.read
-		o.idle(o.request.Kinds, time.Minute)
-		assert.Equal(o, 30, o.driver.read-before)
+		o.idle(o.request.Kinds, 0)
+		assert.Equal(o, 1, o.driver.read-before)
 	})
 }
 
@@ -78,14 +78,14 @@ func TestTimersArePunctualBesideDistantTimers(t *testing.T) {
 }
 
 // There are more messages than one claim takes.
-func TestMessagesFromAClockThatWasAheadWaitAtMostAMinute(t *testing.T) {
+func TestMessagesFromAClockThatWasAheadDoNotWait(t *testing.T) {
 	besideDistantTimers(t, func(o *backedUpOutbox) {
 		began := time.Now()
 		o.sendWhileAhead(12)
 		for left := 12; left > 0; {
 			left -= len(o.publish())
 		}
-		assert.Less(o, time.Since(began), time.Minute)
+		assert.Less(o, time.Since(began), time.Second)
 	})
 }
 

@@ -43,7 +43,6 @@ type conversionProgress struct {
 	// The documents of an owner follow each other, and can fill many pages.
 	Owner    string `bson:"owner"`
 	OwnerKey int64  `bson:"owner_key"` // counts the owners
-	HasMark  bool   `bson:"has_mark"`  // for relays
 }
 
 // A conversionPage is the new documents for some old ones.

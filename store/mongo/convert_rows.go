@@ -9,13 +9,13 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/backend/firstformat"
-	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/driver"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
 )
 
 // The rows for the documents of release 72a88a7. internal/backend/firstformat/copy.sql has the same mapping
@@ -56,7 +56,6 @@ func (p *conversionPage) addOwnerRecord(_ context.Context, old bson.Raw) error {
 	if id[0] != p.progress.Owner {
 		p.progress.Owner = id[0]
 		p.progress.OwnerKey++
-		p.progress.HasMark = false
 	}
 	given := columnValues{"owner_key": p.progress.OwnerKey, "committed_at": p.progress.Now}
 	switch id[1] {
@@ -86,19 +85,9 @@ func (p *conversionPage) addOwnerRecord(_ context.Context, old bson.Raw) error {
 			return p.add("outbox", old, given)
 		}
 		given["phase"] = int64(1)
-		return errors.Join(p.add("outbox", old, given), p.addMark())
+		return p.add("outbox", old, given)
 	}
 	return errNotFirstFormat
-}
-
-func (p *conversionPage) addMark() error {
-	if p.progress.HasMark {
-		return nil
-	}
-	p.progress.HasMark = true
-	return p.add("relay_marks", nil, columnValues{
-		"kind": "", "at": firstformat.MarkTime(p.progress.Now), "owner_key": p.progress.OwnerKey, "effect_id": "",
-	})
 }
 
 // addLogHead converts a document whose _id has its kind, the event store and further names.

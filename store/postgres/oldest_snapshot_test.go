@@ -53,8 +53,8 @@ func skipWithoutForcedStatistics(t *testing.T, conn *pgx.Conn) {
 func queueEntriesRead(t *testing.T, s *postgres.Store) (n int64) {
 	_, err := s.Pool().Exec(t.Context(), "SELECT pg_stat_force_next_flush()")
 	require.NoError(t, err)
-	const count = `SELECT (SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE relname IN ('relay_marks', 'relay_leases'))
-		+ (SELECT sum(seq_tup_read) FROM pg_stat_user_tables WHERE relname IN ('relay_marks', 'relay_leases'))`
+	const count = `SELECT (SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE indexrelname = 'owners_due')
+		+ (SELECT sum(seq_tup_read) FROM pg_stat_user_tables WHERE relname = 'owners')`
 	require.NoError(t, s.Pool().QueryRow(t.Context(), count).Scan(&n))
 	return n
 }

@@ -122,7 +122,7 @@ func planCases(declared map[string]bool) (all []planCase) {
 }
 
 // In these tables, the key's first column is also further back in an index of all rows. DeleteAll could read that whole index.
-var neverDeletedByPrefix = []string{"dead_letters", "failed_attempts", "relay_marks"}
+var neverDeletedByPrefix = []string{"dead_letters", "failed_attempts", "timers"}
 
 // queriesOf returns the queries that the engine can declare for a table. It takes the first index that begins with a query's columns.
 func queriesOf(t *driver.Table, declared map[string]bool) (all []driver.Query) {
@@ -152,9 +152,6 @@ func isPlausible(q driver.Query) bool {
 	}
 	if q.Index == nil || q.Index.Unique || q.Equal == 0 {
 		return true
-	}
-	if q.Table.Name == "relay_leases" { // the end of one index is the other
-		return q.Equal == 1
 	}
 	return slices.ContainsFunc(q.Order()[q.Equal-1:], func(c int) bool { return c >= q.Table.Key })
 }

@@ -18,9 +18,6 @@ INSERT INTO {new}outbox (owner_key, effect_id, accepted_at, kind, schema_version
 SELECT owner_key, effect_id, accepted_at, '', schema_version, codec_version, bytes, CASE WHEN receipt_id IS NULL THEN 1 END, receipt_id, {now}
 FROM {old}outbox;
 
-INSERT INTO {new}relay_marks (kind, at, owner_key, effect_id)
-SELECT '', {mark_time}, owner_key, '' FROM {new}outbox WHERE phase IS NOT NULL GROUP BY owner_key;
-
 INSERT INTO {new}receipts (owner_key, receipt_id, effect_id, outcome, recorded_at, fence, schema_version, codec_version, bytes, committed_at)
 SELECT owner_key, receipt_id, effect_id, outcome, recorded_at, fence, schema_version, codec_version, bytes, {now} FROM {old}receipts;
 

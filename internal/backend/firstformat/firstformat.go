@@ -4,11 +4,7 @@
 // changes, so the converters don't follow later ones: those run afterwards, as on any other store.
 package firstformat
 
-import (
-	"time"
-
-	"github.com/countersign/countersign/store"
-)
+import "github.com/countersign/countersign/store"
 
 // LockoutVersion is a schema version that no release knows. A conversion stores it to keep earlier
 // releases from opening a store.
@@ -26,9 +22,3 @@ func (e *UnconvertedError) Error() string {
 // Unwrap returns a [*store.SchemaVersionError]. Its Found is 0, because the version numbers of the
 // first format count other steps.
 func (e *UnconvertedError) Unwrap() error { return &store.SchemaVersionError{Known: e.Known} }
-
-// MarkTime returns the time of the marks by which relays find converted effects. It is rounded down
-// like that of a commit's mark. Both times are in microseconds since 1970.
-func MarkTime(now int64) int64 {
-	return time.UnixMicro(now).Truncate(10 * time.Minute).UnixMicro()
-}

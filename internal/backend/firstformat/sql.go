@@ -41,7 +41,6 @@ func (d Dialect) CopyScript(now int64) string {
 		"{new}", d.Qualifier,
 		"{old}", d.Qualifier+Renamed,
 		"{now}", strconv.FormatInt(now, 10),
-		"{mark_time}", strconv.FormatInt(MarkTime(now), 10),
 		"{event_type}", d.EventType,
 		"{event_tags}", d.EventTags,
 		"{claim_value}", d.ClaimValue,

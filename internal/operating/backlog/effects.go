@@ -35,6 +35,10 @@ func relayPlace(b relay.Backlog, detail inspect.EffectDetail) Place {
 		Messages: detail.Pending,
 		Failing:  detail.Retrying,
 		RetryAt:  detail.RetryAt,
+		HeldKeys: detail.HeldKeys,
+	}
+	if detail.Holder != "" {
+		p.addNote("later messages with its key wait for the parked %s", detail.Holder)
 	}
 	if b.Error != "" {
 		p.Failing = max(p.Failing, 1) // a store without details tells of one

@@ -341,13 +341,13 @@ func (d boundedDriver) readUntil(ctx context.Context, r *driver.Read) error {
 	return nil
 }
 
-// The table takes for granted that the servers obey the hint. The store's clock stands still until the timers are due.
-func TestServersSendDistantTimersOnlyToTheFirstClaim(t *testing.T) {
+// The store's clock stands still until the timers are due.
+func TestIdleClaimReadsOneDistantTimer(t *testing.T) {
 	for _, backend := range []string{"postgres", "mongo"} {
 		t.Run(backend, func(t *testing.T) {
 			const timers = 40
 			db := openMetered(t, backend)
-			db.onlyTable = "relay_marks"
+			db.onlyTable = "timers"
 			addTimers(t, db.newProcess(), timers)
 			var claims []func() int
 			for _, kinds := range [][]string{nil, {"mail", "renew"}} {
@@ -357,9 +357,7 @@ func TestServersSendDistantTimersOnlyToTheFirstClaim(t *testing.T) {
 					require.NoError(t, err)
 					return len(claimed)
 				}
-				rowsOfClaim := func() int64 { return db.costOf(func() { assert.Zero(t, claim()) }).rows }
-				assert.EqualValues(t, timers, rowsOfClaim())
-				assert.Zero(t, min(rowsOfClaim(), rowsOfClaim())) // a pause of the machine can let a horizon expire
+				assert.EqualValues(t, 1, db.costOf(func() { assert.Zero(t, claim()) }).rows)
 				claims = append(claims, claim)
 			}
 			db.clock.Advance(time.Now().Add(2 * month).Sub(db.clock.Now()))

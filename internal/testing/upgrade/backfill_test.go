@@ -33,9 +33,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// wrongKind is the kind of an effect that has its receipt. A mark that still has it does no harm, and stays until a relay takes it.
-const wrongKind = "published before"
-
 // An agedStore is a sound store whose rows a test turns into those that release 1c69713 leaves.
 type agedStore struct {
 	*testing.T
@@ -139,7 +136,7 @@ func (s *agedStore) commit(owner string, effects ...durable.Intent) {
 	require.NoError(s, err)
 }
 
-// addEffects leaves an owner that relays find by its lease, and one that they find by its mark.
+// addEffects leaves an owner that a relay holds, and one that waits.
 func (s *agedStore) addEffects() {
 	mail := durable.Intent{ID: "e", Kind: "mail", Payload: payload}
 	s.commit("leased", mail)
@@ -199,8 +196,11 @@ func (s *agedStore) age() {
 			kind["paused_at"] = int64(1)
 		}
 	})
-	s.edit("relay_marks", func(mark map[string]any) { mark["kind"] = wrongKind })
-	s.edit("relay_leases", func(lease map[string]any) { lease["kind"] = "another" })
+	s.edit("owners", func(owner map[string]any) {
+		if owner["due_kind"] != nil {
+			owner["due_kind"] = ":published before"
+		}
+	})
 	s.edit("schedules", func(schedule map[string]any) {
 		schedule["last_error"] = (&countersign.MalformedError{Field: cron.ExpressionField, Reason: "has an L"}).Error()
 	})
@@ -258,7 +258,7 @@ func (s *agedStore) edit(table string, change func(row map[string]any)) {
 // lines returns the records of an export.
 func (s *agedStore) lines(db engine.Store) []string {
 	return slices.DeleteFunc(strings.Split(string(exportOf(s.T, db)), "\n"), func(line string) bool {
-		return strings.Contains(line, wrongKind) || strings.HasPrefix(line, `{"records"`)
+		return strings.HasPrefix(line, `{"records"`)
 	})
 }
 

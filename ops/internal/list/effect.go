@@ -29,7 +29,7 @@ func effectParts(_ context.Context, v *record.View, f model.Filter) ([]part, err
 			return nil, "", err
 		}
 		for _, p := range page.Parked {
-			items = append(items, record.EffectItem(p.Owner, relay.EffectStatus{Effect: p.Effect, Error: p.Error, ParkedAt: p.ParkedAt, Origin: p.Origin}))
+			items = append(items, record.EffectItem(p.Owner, relay.EffectStatus{Effect: p.Effect, Error: p.Error, ParkedAt: p.ParkedAt, HoldsKey: p.HoldsKey, Origin: p.Origin}))
 		}
 		return keepMatching(f, items), page.Next, nil
 	}}}, nil

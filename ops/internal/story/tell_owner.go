@@ -200,9 +200,9 @@ func (t *teller) tellBlocker(ctx context.Context, owner string, e durable.Effect
 	return err
 }
 
-// holdsUpOthers reports whether an effect waits for its next attempt, so that the later ones of its owner wait for it.
+// holdsUpOthers reports whether an effect holds its key or waits for its next attempt, so that the later ones of its owner wait for it.
 func holdsUpOthers(e relay.EffectStatus) bool {
-	return e.Receipt == nil && e.ParkedAt.IsZero() && e.Attempts > 0 && e.Error != ""
+	return e.HoldsKey || e.Receipt == nil && e.ParkedAt.IsZero() && e.Attempts > 0 && e.Error != ""
 }
 
 func (t *teller) tellOwner(ctx context.Context, id string) error {

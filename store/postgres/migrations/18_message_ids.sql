@@ -46,6 +46,132 @@ COMMENT ON COLUMN {s}.refused_deliveries.kind_sum IS 'a hash of the message''s k
 ALTER TABLE {s}.new_jobs ADD CONSTRAINT triggers_are_enabled_for_run_at_or_delay
   CHECK (inserted_at IS NOT NULL OR (run_at IS NULL AND COALESCE(delay <= interval '0', TRUE))) NOT VALID;
 
+-- The row of an owner becomes its queue entry and its lease.
+ALTER TABLE {s}.owners
+  ADD COLUMN due_kind text COLLATE "C",
+  ADD COLUMN due_at bigint,
+  ADD COLUMN epoch bigint,
+  ADD COLUMN relay text COLLATE "C",
+  ADD COLUMN effect_id text COLLATE "C",
+  ADD COLUMN attempts bigint,
+  ADD COLUMN last_error text COLLATE "C",
+  ADD COLUMN given bigint,
+  ADD COLUMN through bigint,
+  ADD COLUMN held_at bigint;
+COMMENT ON COLUMN {s}.owners.due_kind IS 'a colon, and the kind of its first queued effect; null if a relay could publish nothing';
+COMMENT ON COLUMN {s}.owners.due_at IS 'when a relay can claim it: now, after a delay, or when the lease ends. Unix time in µs';
+COMMENT ON COLUMN {s}.owners.epoch IS 'grows with each claim of a relay';
+COMMENT ON COLUMN {s}.owners.relay IS 'that holds the lease';
+COMMENT ON COLUMN {s}.owners.effect_id IS 'the first effect of the last lease';
+COMMENT ON COLUMN {s}.owners.attempts IS 'to publish that effect';
+COMMENT ON COLUMN {s}.owners.last_error IS 'of that effect';
+COMMENT ON COLUMN {s}.owners.given IS 'the last lease has effects up to this position';
+COMMENT ON COLUMN {s}.owners.through IS 'effects up to this position may have been published';
+COMMENT ON COLUMN {s}.owners.held_at IS 'the position of the parked message for which later messages with this key wait';
+CREATE INDEX owners_due ON {s}.owners (due_kind, due_at, owner_key) WHERE due_kind IS NOT NULL AND due_at IS NOT NULL;
+
+-- The leases that are in use keep their attempts. The backfill then fills in due_kind, and the timers.
+UPDATE {s}.owners AS w
+SET due_at = l.at, epoch = NULLIF(l.epoch, 0), relay = l.relay, effect_id = l.effect_id, attempts = NULLIF(l.attempts, 0),
+  last_error = l.last_error, given = NULLIF(l.given, 0), through = NULLIF(l.through, 0)
+FROM {s}.relay_leases AS l
+WHERE l.owner_key = w.owner_key AND l.at IS NOT NULL AND COALESCE(w.closed, 0) <> 2;
+
+CREATE TABLE {s}.timers (
+  kind      text COLLATE "C" NOT NULL,
+  at        bigint NOT NULL,
+  owner_key bigint NOT NULL,
+  effect_id text COLLATE "C" NOT NULL,
+  PRIMARY KEY (kind, at, owner_key, effect_id)
+) WITH (autovacuum_vacuum_scale_factor = 0.02, vacuum_index_cleanup = on, vacuum_truncate = off);
+CREATE INDEX timers_at ON {s}.timers (at, kind, owner_key, effect_id);
+COMMENT ON TABLE {s}.timers IS 'When delayed effects are due. A relay then queues the effect, and deletes its row here.';
+COMMENT ON COLUMN {s}.timers.kind IS 'of the effect';
+COMMENT ON COLUMN {s}.timers.at IS 'as not_before in outbox. Unix time in µs';
+
+-- Relays now look for work in an index of owners, so that table needs the early vacuum of step 11. It keeps the settings that it has.
+DO $$
+DECLARE
+  wanted record;
+BEGIN
+  FOR wanted IN
+    SELECT s.name, s.value FROM (VALUES ('autovacuum_vacuum_scale_factor', '0.02'), ('vacuum_index_cleanup', 'on')) s (name, value)
+    WHERE NOT EXISTS (
+        SELECT FROM pg_catalog.pg_class c, pg_catalog.pg_options_to_table(c.reloptions) o
+        WHERE c.oid = '{s}.owners'::pg_catalog.regclass AND o.option_name = s.name)
+      AND (s.name <> 'autovacuum_vacuum_scale_factor' OR pg_catalog.current_setting('autovacuum_vacuum_scale_factor')::float8 > 0.02)
+  LOOP
+    EXECUTE pg_catalog.format('ALTER TABLE {s}.owners SET (%s = %s)', wanted.name, wanted.value);
+  END LOOP;
+END $$;
+
+-- The timers get the privileges of the marks.
+DO $$
+DECLARE
+  granted record;
+BEGIN
+  FOR granted IN
+    SELECT a.privilege_type, CASE WHEN a.grantee = 0 THEN 'PUBLIC' ELSE a.grantee::pg_catalog.regrole::text END AS grantee
+    FROM pg_catalog.pg_class c, pg_catalog.aclexplode(COALESCE(c.relacl, pg_catalog.acldefault('r', c.relowner))) a
+    WHERE c.oid = '{s}.relay_marks'::pg_catalog.regclass
+      AND a.grantee <> (SELECT relowner FROM pg_catalog.pg_class WHERE oid = '{s}.timers'::pg_catalog.regclass)
+  LOOP
+    EXECUTE pg_catalog.format('GRANT %s ON {s}.timers TO %s', granted.privilege_type, granted.grantee);
+  END LOOP;
+END $$;
+
+CREATE OR REPLACE VIEW {s}.pending_effects AS
+SELECT
+  w.owner_id AS owner,
+  e.effect_id AS effect,
+  e.kind,
+  CASE e.phase WHEN 1 THEN 'queued' WHEN 2 THEN 'delayed' WHEN 3 THEN 'parked' END AS state,
+  pg_catalog.to_timestamp(e.committed_at / 1e6) AS since,
+  pg_catalog.to_timestamp(CASE e.phase WHEN 1 THEN w.due_at WHEN 2 THEN e.not_before END / 1e6) AS next_attempt_at,
+  pg_catalog.to_timestamp(k.parked_at / 1e6) AS parked_at,
+  CASE WHEN e.phase = 1 AND w.effect_id = e.effect_id THEN COALESCE(w.attempts, 0) END AS attempts,
+  CASE WHEN e.phase = 3 THEN k.last_error WHEN e.phase = 1 AND w.effect_id = e.effect_id THEN w.last_error END AS last_error,
+  CASE e.phase WHEN 1 THEN w.relay END AS relay,
+  CASE WHEN e.phase = 1 AND e.accepted_at > w.held_at THEN (
+    SELECT f.effect_id FROM {s}.outbox f WHERE f.owner_key = e.owner_key AND f.phase = 3 AND f.accepted_at = w.held_at LIMIT 1
+  ) WHEN e.phase = 1 THEN NULLIF((
+    SELECT f.effect_id FROM {s}.outbox f WHERE f.owner_key = e.owner_key AND f.phase = 1 ORDER BY f.accepted_at, f.effect_id LIMIT 1
+  ), e.effect_id) END AS waits_for,
+  {s}.text_of(e.bytes) AS payload,
+  CASE WHEN w.owner_id || e.effect_id !~ '[^-A-Za-z0-9_.~$&+=:@]' THEN 'effect/' || w.owner_id || '/' || e.effect_id END AS subject,
+  e.cause,
+  e.tenant,
+  COALESCE(e.has_origin, 0) AS has_origin
+FROM {s}.outbox e
+JOIN {s}.owners w ON w.owner_key = e.owner_key
+LEFT JOIN {s}.parked_effects k ON k.owner_key = e.owner_key AND k.effect_id = e.effect_id AND e.phase = 3
+WHERE e.phase IS NOT NULL;
+
+CREATE OR REPLACE VIEW {s}.owner_overview AS
+SELECT
+  w.owner_id AS owner,
+  CASE w.mode WHEN 1 THEN 'event_history' WHEN 2 THEN 'snapshot' END AS mode,
+  CASE w.closed WHEN 1 THEN 'closed' WHEN 2 THEN 'erased' ELSE 'open' END AS state,
+  w.position,
+  w.fence,
+  pg_catalog.to_timestamp(COALESCE(
+    CASE w.moved WHEN 2 THEN (SELECT max(e.committed_at) FROM {s}.outbox e WHERE e.owner_key = w.owner_key) END,
+    (SELECT h.committed_at FROM {s}.history h WHERE h.owner_key = w.owner_key AND h.position = w.position),
+    (SELECT s.committed_at FROM {s}.snapshots s WHERE s.owner_key = w.owner_key)
+  ) / 1e6) AS changed_at,
+  (SELECT count(*) FROM {s}.outbox e WHERE e.owner_key = w.owner_key AND e.phase IS NOT NULL) AS pending_effects,
+  pg_catalog.to_timestamp(c.closed_at / 1e6) AS closed_at,
+  c.operator AS closed_by,
+  c.reason AS close_reason,
+  pg_catalog.to_timestamp(c.erased_at / 1e6) AS erased_at,
+  c.erased_by,
+  c.erase_reason
+FROM {s}.owners w
+LEFT JOIN {s}.closed_owners c ON c.owner_key = w.owner_key;
+
+DROP TABLE {s}.relay_marks;
+DROP TABLE {s}.relay_leases;
+
 -- The views keep their columns. They know the kinds of messages, and the ids that pruning has left.
 CREATE OR REPLACE VIEW {s}.handled_messages AS
 SELECT
@@ -336,6 +462,7 @@ SELECT
   CASE
     WHEN p.state = 'parked' THEN 'an operator must retry or skip it'
     WHEN p.state = 'delayed' AND p.next_attempt_at > pg_catalog.now() THEN 'its time has not come'
+    WHEN e.accepted_at > w.held_at THEN 'it waits for the parked message ' || p.waits_for
     WHEN p.waits_for IS NOT NULL THEN 'it waits for effect ' || p.waits_for
     WHEN p.relay IS NOT NULL AND p.next_attempt_at > pg_catalog.now() THEN 'relay ' || p.relay || ' publishes it'
     WHEN p.last_error IS NOT NULL THEN 'it has failed, and is tried again'

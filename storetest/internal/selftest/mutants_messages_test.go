@@ -50,6 +50,16 @@ var messageMutants = []mutant{
 			r.Results[i].Reason = ""
 		}
 	})},
+	{"lets messages overtake a parked one", "messages/wait_for_a_parked_one_with_their_key", sends(func(_ *broken, r *relay.SettleEffects) {
+		if r.Park {
+			*r = relay.SettleEffects{Lease: r.Lease, Results: []relay.Result{{EffectID: r.Failed, Outcome: durable.Rejected}}}
+		}
+	})},
+	{"takes a rejected message for an applied one", "messages/have_receipts", sends(func(_ *broken, r *relay.SettleEffects) {
+		for i := range r.Results {
+			r.Results[i].Outcome = durable.Applied
+		}
+	})},
 	{"ignores the tenant of a message", "messages/keep_their_first_origin", eachMessage(func(m *relay.Message) { m.Tenant = "" })},
 	{"ignores the cause of a message", "messages/keep_their_first_origin", sendsWith(func(ctx context.Context) context.Context {
 		return countersign.WithCause(ctx, "")

@@ -107,7 +107,7 @@ func TestPostgresKeepsTheUsersObjectsAndPrivileges(t *testing.T) {
 				"to_regclass('mine') IS NOT NULL",
 				"count(*) = 1 FROM pg_constraint WHERE confrelid = 'owners'::regclass",
 				"bool_and(tableowner = '{s}_owner') FROM pg_tables WHERE schemaname = '{s}'",
-				"has_table_privilege('{s}_app', 'relay_marks', 'INSERT')",
+				"has_table_privilege('{s}_app', 'timers', 'INSERT')",
 				"has_table_privilege('{s}_reader', 'owners', 'SELECT')",
 				"NOT has_table_privilege('{s}_reader', 'subject_keys', 'SELECT')",
 			} {

@@ -31,7 +31,7 @@ import (
 var (
 	smallSteps    = engine.Options{MaxDeletes: 8}
 	eraseCustomer = durable.EndOwner{Owner: "customer", Operator: "ann"}
-	ownerTables   = []string{"history", "inbox", "outbox", "relay_marks"}
+	ownerTables   = []string{"history", "inbox", "outbox", "timers"}
 	tenantTables  = []string{"sequences", "events", "effect_receipts", "observers"}
 )
 

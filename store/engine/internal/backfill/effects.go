@@ -1,96 +1,172 @@
 package backfill
 
 import (
+	"cmp"
 	"context"
-	"maps"
+	"errors"
+	"math"
 	"slices"
 
+	relayrules "github.com/countersign/countersign/relay/rules"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A relay for some kinds finds an owner only by a mark or a lease of one of them. Release 1c69713 records a receipt without passing
-// the owner on to the kind of its next effect.
+// Formats 1 to 7 have found the work of relays by the tables relay_marks and relay_leases. The conversion keeps the
+// leases that are in use, with their attempts. It needs no marks, because the index of pending effects says it all.
+//
+// Postgres and SQLite copy the leases in their step, and drop both tables. Other databases keep them, empty.
 
 var (
-	marksAfter  = table.NewQuery(schema.MarkTable, "", "kind at owner_key effect_id")
-	leasesAfter = table.NewQuery(schema.RelayLeaseTable, "", "owner_key", table.Show("owner_key kind at"))
-	leaseOf     = table.NewQuery(schema.RelayLeaseTable, "owner_key", "", table.Show("owner_key kind at"))
-	lockOwner   = table.NewQuery(schema.OwnerTable, "owner_key", "", table.Locked)
+	formerMarksAfter  = table.NewQuery(schema.FormerMarkTable, "", "kind at owner_key effect_id")
+	formerLeasesAfter = table.NewQuery(schema.FormerLeaseTable, "", "owner_key")
+	lockOwner         = table.NewQuery(schema.OwnerTable, "owner_key", "", table.Locked)
+	pendingAfter      = table.NewQuery(schema.OutboxTable, "", "owner_key phase accepted_at effect_id",
+		table.Show("owner_key effect_id accepted_at phase"))
+	timerByID = table.With(schema.EffectByID, table.Show("owner_key effect_id kind not_before phase"))
 )
 
-func routeMarks(ctx context.Context, db driver.Driver, at *position) (isLast bool, err error) {
-	page := table.Find(marksAfter, schema.MarkRow{Kind: at.Name, At: at.At, Owner: at.Key, Effect: at.Second})
-	page.Limit = pageRows
-	if err := db.Read(ctx, &page.Read); err != nil {
-		return false, err
-	}
-	kinds := map[int64][]string{}
-	for mark := range page.Each {
-		*at = position{Part: at.Part, Name: mark.Kind, At: mark.At, Key: mark.Owner, Second: mark.Effect}
-		if mark.Effect == "" { // the others are timers
-			kinds[mark.Owner] = append(kinds[mark.Owner], mark.Kind)
-		}
-	}
-	return page.Found.Len() < pageRows, route(ctx, db, kinds)
-}
+// retired stands for a part that a later one has replaced.
+func retired(context.Context, driver.Driver, *position) (isLast bool, err error) { return true, nil }
 
-func routeLeases(ctx context.Context, db driver.Driver, at *position) (isLast bool, err error) {
-	page := table.Find(leasesAfter, schema.RelayLeaseRow{Owner: at.Key})
-	page.Limit = pageRows
-	if err := db.Read(ctx, &page.Read); err != nil {
-		return false, err
-	}
-	kinds := map[int64][]string{}
-	for lease := range page.Each {
-		at.Key = lease.Owner
-		if !lease.At.IsZero() { // otherwise the owner is idle
-			kinds[lease.Owner] = nil
-		}
-	}
-	return page.Found.Len() < pageRows, route(ctx, db, kinds)
-}
-
-// route takes the kinds of some owners' marks, and routes the owners whose first queued effect has neither one of these nor that of
-// their lease.
-func route(ctx context.Context, db driver.Driver, kinds map[int64][]string) error {
-	if len(kinds) == 0 {
-		return nil
-	}
-	keys := slices.Sorted(maps.Keys(kinds))
-	first := outbox.FindFirstQueued(keys)
-	leases := table.Find(leaseOf)
-	for _, key := range keys {
-		leases.Add(schema.RelayLeaseRow{Owner: key})
-	}
-	if err := db.Read(ctx, &first.Read, &leases.Read); err != nil {
+// readFormer reads a page of a former table. It finds nothing if the database has no such table.
+func readFormer(ctx context.Context, db driver.Reader, page *driver.Read) error {
+	id, err := txn.ReadProperty(ctx, db, schema.PropertyByName, schema.IDProperty)
+	if err != nil || id == "" { // no relay has ever worked here
 		return err
 	}
-	for lease := range leases.Each {
-		if !lease.At.IsZero() {
-			kinds[lease.Owner] = append(kinds[lease.Owner], lease.Kind)
-		}
+	page.Limit = pageRows
+	err = db.Read(ctx, page)
+	if !isMissingTable(err) {
+		return err
 	}
-	var misrouted []schema.OwnerRow
-	for effect := range first.Each {
-		if !slices.Contains(kinds[effect.Owner], effect.Kind) {
-			misrouted = append(misrouted, schema.OwnerRow{Key: effect.Owner})
-		}
-	}
-	if len(misrouted) == 0 {
+	// A damaged row gets the same error, so ask again for no rows.
+	nothing := driver.Read{Query: &driver.Query{Table: page.Table, Equal: page.Table.Key}, LookUps: driver.Rows{Width: page.Table.Key}}
+	nothing.LookUps.Values = table.Lowest(page.Table, math.MinInt64)
+	if page.Found.Values = nil; isMissingTable(db.Read(ctx, &nothing)) {
 		return nil
 	}
-	return change(ctx, db, func(ctx context.Context, tx driver.Tx) error {
-		locked := table.Find(lockOwner, misrouted...)
-		if err := tx.Read(ctx, &locked.Read); err != nil {
+	return err
+}
+
+func isMissingTable(err error) bool {
+	return errors.As(err, new(*store.UnusableError)) || errors.As(err, new(*store.SchemaVersionError))
+}
+
+// moveLeases moves a page of the former leases into the rows of their owners.
+func moveLeases(ctx context.Context, db driver.Driver, at *position) (isLast bool, err error) {
+	page := table.Find(formerLeasesAfter, schema.FormerLeaseRow{Owner: at.Key})
+	if err := readFormer(ctx, db, &page.Read); err != nil || page.Found.Len() == 0 {
+		return true, err
+	}
+	leases := page.Rows()
+	at.Key = leases[len(leases)-1].Owner
+	return len(leases) < pageRows, change(ctx, db, func(ctx context.Context, tx driver.Tx) error {
+		if err := AdoptLeases(ctx, tx, leases); err != nil {
 			return err
 		}
-		var owners []int64
-		for owner := range locked.Each {
-			owners = append(owners, owner.Key)
+		return tx.Write(ctx, table.Delete(schema.FormerLeaseTable, leases...).Write)
+	})
+}
+
+// AdoptLeases gives owners their former leases, unless these are idle, or the owners have been claimed since. A later
+// part of the backfill puts the owners into the index.
+func AdoptLeases(ctx context.Context, tx driver.Tx, leases []schema.FormerLeaseRow) error {
+	locked := table.Find(lockOwner)
+	byOwner := map[int64]relayrules.OwnerLease{}
+	for _, row := range leases {
+		if !row.At.IsZero() {
+			byOwner[row.Owner] = row.OwnerLease
+			locked.Add(schema.OwnerRow{Key: row.Owner})
 		}
-		return outbox.RouteOwners(ctx, tx, owners)
+	}
+	if err := tx.Read(ctx, &locked.Read); err != nil {
+		return err
+	}
+	entries := table.Update(schema.OwnerTable, ownerrows.SetQueueEntry)
+	for owner := range locked.Each {
+		if owner.Lease.Epoch == 0 && owner.Closed != schema.OwnerErased {
+			owner.Lease = byOwner[owner.Key]
+			entries.Add(owner)
+		}
+	}
+	return tx.Write(ctx, entries.Write)
+}
+
+// routeEffects lets relays find a page of the pending effects: the queued ones by their owners, and the others by timers.
+func routeEffects(ctx context.Context, db driver.Driver, at *position) (isLast bool, err error) {
+	after := schema.EffectRow{Owner: at.Key, Phase: cmp.Or(schema.EffectPhase(at.Phase), schema.EffectQueued)}
+	after.AcceptedAt, after.ID = at.Number, at.Name
+	page := table.Find(pendingAfter, after)
+	page.Limit = pageRows
+	if err := db.Read(ctx, &page.Read); err != nil || page.Found.Len() == 0 {
+		return true, err
+	}
+	effects := page.Rows()
+	last := effects[len(effects)-1]
+	*at = position{Part: at.Part, Key: last.Owner, Phase: schema.Phase(last.Phase), Number: last.AcceptedAt, Name: last.ID}
+	return len(effects) < pageRows, change(ctx, db, func(ctx context.Context, tx driver.Tx) error { return route(ctx, tx, effects) })
+}
+
+func route(ctx context.Context, tx driver.Tx, effects []schema.EffectRow) error {
+	locked := table.Find(lockOwner)
+	delayed := table.Find(timerByID)
+	for i, e := range effects {
+		if i == 0 || e.Owner != effects[i-1].Owner {
+			locked.Add(schema.OwnerRow{Key: e.Owner})
+		}
+		if e.Phase == schema.EffectDelayed {
+			delayed.Add(e)
+		}
+	}
+	if err := tx.Read(ctx, &locked.Read, &delayed.Read); err != nil {
+		return err
+	}
+	now, err := tx.Now(ctx)
+	if err != nil {
+		return err
+	}
+	owners := slices.DeleteFunc(locked.Rows(), func(owner schema.OwnerRow) bool { return owner.Closed == schema.OwnerErased })
+	first, err := outbox.ReadFirstQueued(ctx, tx, owners)
+	if err != nil {
+		return err
+	}
+	before := outbox.EntriesOf(owners...)
+	timers := table.Put(schema.TimerTable)
+	for e := range delayed.Each {
+		if _, isLive := before[e.Owner]; isLive && e.Phase == schema.EffectDelayed {
+			timers.Add(schema.TimerOf(e.Owner, e.Effect))
+		}
+	}
+	entries := table.Update(schema.OwnerTable, ownerrows.SetQueueEntry)
+	for _, owner := range owners {
+		since := first[owner.Key].CommittedAt // so that the owners keep their order
+		if since.After(now) {
+			since = now
+		}
+		if owner.Route(first[owner.Key].Effect, since); owner.QueueEntry != before[owner.Key] {
+			entries.Add(owner)
+		}
+	}
+	tx.Notify(ownerrows.EffectsNotice)
+	return tx.Write(ctx, timers.Write, entries.Write)
+}
+
+// deleteMarks deletes a page of the former marks. Those of timers have the ids of effects, which an erasure must not leave.
+func deleteMarks(ctx context.Context, db driver.Driver, at *position) (isLast bool, err error) {
+	page := table.Find(formerMarksAfter, schema.TimerRow{Kind: at.Name, At: at.At, Owner: at.Key, Effect: at.Second})
+	if err := readFormer(ctx, db, &page.Read); err != nil || page.Found.Len() == 0 {
+		return true, err
+	}
+	marks := page.Rows()
+	last := marks[len(marks)-1]
+	*at = position{Part: at.Part, Name: last.Kind, At: last.At, Key: last.Owner, Second: last.Effect}
+	return len(marks) < pageRows, change(ctx, db, func(ctx context.Context, tx driver.Tx) error {
+		return tx.Write(ctx, table.Delete(schema.FormerMarkTable, marks...).Write)
 	})
 }

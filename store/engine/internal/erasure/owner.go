@@ -36,7 +36,7 @@ func (e *Eraser) FinishOwner(ctx context.Context, owner string) error {
 
 func deleteOwnerAtOnce(ctx context.Context, tx driver.Tx, key int64) error {
 	err := table.EachPage(ctx, tx, EffectHeads, schema.EffectRow{Owner: key}, func(page *table.Read[schema.EffectRow]) error {
-		return tx.Write(ctx, deleteTimerMarks(page))
+		return tx.Write(ctx, deleteTimers(page))
 	})
 	if err != nil {
 		return err
@@ -49,14 +49,13 @@ func deleteOwnerAtOnce(ctx context.Context, tx driver.Tx, key int64) error {
 	return nil
 }
 
-// deleteTimerMarks returns the write that deletes the marks of effects with a time. A mark has the effect's id, and stays until that
-// time even if the effect gets a receipt before.
-func deleteTimerMarks(effects *table.Read[schema.EffectRow]) driver.Write {
-	marks := table.Delete(schema.MarkTable)
+// deleteTimers returns the write that deletes the timers of delayed effects. Their key does not begin with the owner's.
+func deleteTimers(effects *table.Read[schema.EffectRow]) driver.Write {
+	timers := table.Delete(schema.TimerTable)
 	for e := range effects.Each {
-		if !e.NotBefore.IsZero() {
-			marks.Add(schema.MarkRow{Kind: e.Kind, At: e.NotBefore.UnixMicro(), Owner: e.Owner, Effect: e.ID})
+		if e.Phase == schema.EffectDelayed {
+			timers.Add(schema.TimerOf(e.Owner, e.Effect))
 		}
 	}
-	return marks.Write
+	return timers.Write
 }

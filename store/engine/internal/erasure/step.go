@@ -104,7 +104,7 @@ func (s *step) deletePage(ctx context.Context, t childTable, prefix ...any) (las
 	case &schema.OccurrenceTable.Table:
 		s.dropped.Occurrences += int64(n)
 	case &schema.OutboxTable.Table:
-		writes = append(writes, deleteTimerMarks(table.Typed(schema.OutboxTable, page)))
+		writes = append(writes, deleteTimers(table.Typed(schema.OutboxTable, page)))
 	}
 	s.budget -= n + queryCost
 	if page.Cut() {

@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"strconv"
 	"strings"
 	"time"
 
-	"github.com/countersign/countersign/internal/inspect"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -16,8 +16,6 @@ import (
 var (
 	pendingAfter = without(table.NewQuery(schema.OutboxTable, "", "owner_key phase accepted_at effect_id"), "bytes")
 	effectHeads  = without(schema.EffectByID, "bytes")
-	leasesAfter  = table.NewQuery(schema.RelayLeaseTable, "", "at owner_key")
-	leaseOf      = table.NewQuery(schema.RelayLeaseTable, "owner_key", "")
 	ownerNames   = table.NewQuery(schema.OwnerTable, "owner_key", "", table.Show("owner_key owner_id"))
 )
 
@@ -33,23 +31,21 @@ func (in *inspector) ListEffects(ctx context.Context, req inspect.ListEffects) (
 	if err != nil {
 		return nil, "", err
 	}
-	owners := table.Find(ownerNames)
-	leases := table.Find(leaseOf)
+	owners := table.Find(ownerRowByKey)
 	parked := table.Find(parkedKeys) // such a row stays after a retry
-	names := map[int64]string{}
+	byKey := map[int64]schema.OwnerRow{}
 	for _, row := range rows {
 		parked.Add(schema.ParkedRow{Owner: row.Owner, Effect: row.ID})
-		if _, isAsked := names[row.Owner]; !isAsked {
-			names[row.Owner] = ""
+		if _, isAsked := byKey[row.Owner]; !isAsked {
+			byKey[row.Owner] = schema.OwnerRow{}
 			owners.Add(schema.OwnerRow{Key: row.Owner})
-			leases.Add(schema.RelayLeaseRow{Owner: row.Owner})
 		}
 	}
-	if err := in.db.Read(ctx, &owners.Read, &leases.Read, &parked.Read); err != nil {
+	if err := in.db.Read(ctx, &owners.Read, &parked.Read); err != nil {
 		return nil, "", err
 	}
 	for row := range owners.Each {
-		names[row.Key] = row.ID
+		byKey[row.Key] = row
 	}
 	wasParked := map[schema.EffectKey]bool{}
 	for row := range parked.Each {
@@ -59,20 +55,24 @@ func (in *inspector) ListEffects(ctx context.Context, req inspect.ListEffects) (
 	if err != nil {
 		return nil, "", err
 	}
-	tried := map[schema.EffectKey]schema.RelayLeaseRow{}
-	for row := range leases.Each {
-		tried[schema.EffectKey{Owner: row.Owner, ID: row.EffectID}] = row
+	holders, err := schema.ReadHolders(ctx, in.db, owners.Rows()...)
+	if err != nil {
+		return nil, "", err
 	}
 	for _, row := range rows {
-		if names[row.Owner] == "" || row.Phase != schema.EffectQueued && row.Phase != schema.EffectDelayed {
+		owner := byKey[row.Owner]
+		if owner.ID == "" || row.Phase != schema.EffectQueued && row.Phase != schema.EffectDelayed {
 			continue
 		}
 		status := row.Status()
-		if lease, ok := tried[schema.EffectKey{Owner: row.Owner, ID: row.ID}]; ok && row.Phase == schema.EffectQueued {
-			lease.DescribeAttempts(&status, now)
+		if owner.IsHeld(row.Effect) {
+			status.HeldBy = holders[row.Owner]
+		}
+		if owner.Lease.EffectID == row.ID && row.Phase == schema.EffectQueued {
+			owner.DescribeAttempts(&status, now)
 			status.IsRetried = status.Attempts > 0 && wasParked[schema.EffectKey{Owner: row.Owner, ID: row.ID}]
 		}
-		effects = append(effects, inspect.Effect{Owner: names[row.Owner], EffectStatus: status})
+		effects = append(effects, inspect.Effect{Owner: owner.ID, EffectStatus: status})
 	}
 	return effects, next, nil
 }
@@ -106,34 +106,36 @@ func isText(s string) bool { return strings.ToValidUTF8(s, "") == s && !strings.
 
 // failedEffects returns the effects that have failed, of a page of the owners that wait for a relay.
 func (in *inspector) failedEffects(ctx context.Context, req inspect.ListEffects) (rows []schema.EffectRow, next string, err error) {
-	var after schema.RelayLeaseRow
-	at := int64(math.MinInt64)
+	after := schema.BeforeDueOwners()
 	if req.After != "" {
-		if _, err := fmt.Sscanf(req.After, "%d.%d", &at, &after.Owner); err != nil {
+		var at int64
+		if _, err := fmt.Sscanf(req.After, "%d.%d.%x", &at, &after.Key, &after.DueKind); err != nil {
+			return nil, "", errCursor
+		}
+		after.Lease.At = time.UnixMicro(at)
+		if after.Lease.At.IsZero() || !isText(after.DueKind) { // that time would be stored as no value
 			return nil, "", errCursor
 		}
 	}
-	after.At = time.UnixMicro(at)
-	if after.At.IsZero() { // it would be stored as no value
-		return nil, "", errCursor
-	}
-	leases := table.Find(leasesAfter, after)
-	leases.Limit = req.Limit
-	if err := in.db.Read(ctx, &leases.Read); err != nil {
+	owners := table.Find(schema.DueOwnersAfter, after)
+	owners.Limit = req.Limit
+	if err := in.db.Read(ctx, &owners.Read); err != nil {
 		return nil, "", err
 	}
 	effects := table.Find(effectHeads)
-	for lease := range leases.Each {
-		after = lease
-		if lease.EffectID != "" && lease.LastError != "" {
-			row := schema.EffectRow{Owner: lease.Owner}
-			row.ID = lease.EffectID
-			effects.Add(row)
-		}
+	for after = range owners.Each {
+		addFailed(effects, after)
 	}
-	if leases.Found.Len() == req.Limit {
-		next = strconv.FormatInt(after.At.UnixMicro(), 10) + "." + strconv.FormatInt(after.Owner, 10)
+	if owners.Found.Len() == req.Limit {
+		next = fmt.Sprintf("%d.%d.%x", after.Lease.At.UnixMicro(), after.Key, after.DueKind)
 	}
 	err = in.db.Read(ctx, &effects.Read)
 	return effects.Rows(), next, err
+}
+
+// addFailed adds the look-up for the effect whose attempt has failed last, if the owner has one.
+func addFailed(effects *table.Read[schema.EffectRow], owner schema.OwnerRow) {
+	if owner.Lease.EffectID != "" && owner.Lease.LastError != "" {
+		effects.Add(schema.EffectRow{Owner: owner.Key, Effect: durable.Effect{ID: owner.Lease.EffectID}})
+	}
 }

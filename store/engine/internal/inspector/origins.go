@@ -127,18 +127,9 @@ func sortSent(rows []schema.EffectRow, isApplied map[schema.EffectKey]bool) {
 
 // findApplied returns those of some effects whose receipts say that they were applied.
 func (in *inspector) findApplied(ctx context.Context, rows []schema.EffectRow) (map[schema.EffectKey]bool, error) {
-	receipts := table.Find(schema.ReceiptHeads)
-	for _, row := range rows {
-		if row.ReceiptID != "" {
-			receipts.Add(schema.ReceiptRow{Owner: row.Owner, Receipt: durable.Receipt{ID: row.ReceiptID}})
-		}
-	}
-	if receipts.LookUps.Len() == 0 {
-		return nil, nil
-	}
-	err := in.db.Read(ctx, &receipts.Read)
+	receipts, err := schema.ReadReceipts(ctx, in.db, rows)
 	isApplied := map[schema.EffectKey]bool{}
-	for r := range receipts.Each {
+	for _, r := range receipts {
 		isApplied[schema.EffectKey{Owner: r.Owner, ID: r.EffectID}] = r.Outcome == durable.Applied
 	}
 	return isApplied, err
@@ -185,21 +176,17 @@ func (in *inspector) sampleStuck(ctx context.Context, s *outboxSample) error {
 	long := time.UnixMicro(1) // ago; the zero time would be no value
 	parked := table.Find(unresolvedAfter, schema.ParkedRow{ParkedAt: long})
 	parked.Limit = stuckEffects
-	var first schema.RelayLeaseRow
-	first.At = long
-	leases := table.Find(leasesAfter, first)
-	leases.Limit = stuckEffects
-	if err := in.db.Read(ctx, &parked.Read, &leases.Read); err != nil {
+	owners := table.Find(schema.DueOwnersAfter, schema.BeforeDueOwners())
+	owners.Limit = stuckEffects
+	if err := in.db.Read(ctx, &parked.Read, &owners.Read); err != nil {
 		return err
 	}
 	effects := table.Find(originByID)
 	for row := range parked.Each {
 		effects.Add(schema.EffectRow{Owner: row.Owner, Effect: durable.Effect{ID: row.Effect}})
 	}
-	for lease := range leases.Each {
-		if lease.EffectID != "" && lease.LastError != "" {
-			effects.Add(schema.EffectRow{Owner: lease.Owner, Effect: durable.Effect{ID: lease.EffectID}})
-		}
+	for owner := range owners.Each {
+		addFailed(effects, owner)
 	}
 	err := in.db.Read(ctx, &effects.Read)
 	s.add(effects.Rows())

@@ -71,7 +71,8 @@ func SaveHandoffOutcomes(ctx context.Context, db driver.Driver, owner string) er
 	ownerKey := owners.Row(0).Key
 	receipts := table.Find(schema.ReceiptsOf, schema.ReceiptRow{Owner: ownerKey})
 	receipts.Limit = 1
-	if err := db.Read(ctx, &receipts.Read); err != nil || receipts.Found.Len() == 0 {
+	hasOwnReceipts := owners.Row(0).IsReserved() // see [schema.EffectRow.OwnReceipt]
+	if err := db.Read(ctx, &receipts.Read); err != nil || receipts.Found.Len() == 0 && !hasOwnReceipts {
 		return err
 	}
 	prefix := ack.EffectID(owner, "")
@@ -128,15 +129,15 @@ func saveHandoffOutcome(ctx context.Context, tx driver.Tx, key string, effect sc
 	if err := tx.Read(ctx, &records.Read, &effects.Read); err != nil || records.Found.Len() == 0 || effects.Found.Len() == 0 {
 		return err
 	}
-	receipts := table.Find(schema.ReceiptHeads, schema.ReceiptRow{Owner: effect.Owner, Receipt: durable.Receipt{ID: effects.Row(0).ReceiptID}})
-	if err := tx.Read(ctx, &receipts.Read); err != nil || receipts.Found.Len() == 0 {
+	receipts, err := schema.ReadReceipts(ctx, tx, effects.Rows())
+	if err != nil || len(receipts) == 0 {
 		return err
 	}
 	record, err := records.Row(0).Decode(time.Time{})
 	if err != nil {
 		return err
 	}
-	record.HandoffOutcome = receipts.Row(0).Outcome
+	record.HandoffOutcome = receipts[0].Outcome
 	row, err := schema.NewEvidenceRow(record)
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"math"
@@ -8,8 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/internal/inspect"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -17,27 +17,20 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-const (
-	relayErrorColumns = "owner_key kind at relay effect_id attempts last_error through"
-	effectTimeColumns = "owner_key effect_id accepted_at kind not_before phase committed_at"
-
-	// hiddenRows is how many marks and leases are read of a kind that the backlog of other kinds hides.
-	hiddenRows = 4
-)
+// hiddenRows is how many owners and timers are read of a kind that the backlog of other kinds hides.
+const hiddenRows = 4
 
 var (
-	relayErrors       = table.NewQuery(schema.RelayLeaseTable, "", "at", table.Show(relayErrorColumns))
-	relayErrorsOfKind = table.NewQuery(schema.RelayLeaseTable, "kind", "", table.Show(relayErrorColumns))
-	firstQueuedTimes  = table.NewQuery(schema.OutboxTable, "owner_key phase", "", table.Show(effectTimeColumns))
-	effectTimes       = table.With(schema.EffectByID, table.Show(effectTimeColumns))
-	resolutions       = table.With(parkedByID, table.Show("owner_key effect_id resolved_at"))
-	ownerNames        = table.With(ownerByKey, table.Show("owner_key owner_id"))
+	ownersOfKind   = table.NewQuery(schema.OwnerTable, "due_kind", "")
+	resolutions    = table.With(parkedByID, table.Show("owner_key effect_id resolved_at"))
+	ownerNames     = table.With(ownerByKey, table.Show("owner_key owner_id"))
+	timerKindAfter = table.NewQuery(schema.TimerTable, "", "kind")
 )
 
 // outboxLeads are the rows that lead to pending effects. Each of them can be out of date.
 type outboxLeads struct {
-	marks  []schema.MarkRow
-	leases []schema.RelayLeaseRow
+	owners []schema.OwnerRow
+	timers []schema.TimerRow
 	parked []schema.ParkedRow
 	now    time.Time
 }
@@ -45,11 +38,12 @@ type outboxLeads struct {
 // A kindBacklog is what was found of one kind of effects.
 type kindBacklog struct {
 	relay.Backlog
-	detail          inspect.EffectDetail
-	owners          map[int64]bool
-	failed          map[int64]bool // those of them whose first effect has failed
-	dueTimers       int            // that no claim has queued yet
-	oldest, failing schema.EffectKey
+	detail                  inspect.EffectDetail
+	owners                  map[int64]bool
+	failed                  map[int64]bool // those of them whose first effect has failed
+	heldOwners              []int64        // whose key a parked message of this kind holds
+	dueTimers               int            // that no claim has queued yet
+	oldest, failing, holder schema.EffectKey
 }
 
 // kindBacklogs are the backlogs by their kinds.
@@ -104,130 +98,114 @@ func readBacklogs(ctx context.Context, db driver.Driver, countsPending bool) (al
 	}
 	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
 		b := kinds[kind]
-		b.detail.IsCut = isCut || len(leads.marks) == relay.MaxBacklog || len(leads.parked) == relay.MaxBacklog
+		b.detail.IsCut = isCut || len(leads.timers) == relay.MaxBacklog || len(leads.parked) == relay.MaxBacklog
 		all = append(all, inspect.EffectBacklog{Backlog: b.Backlog, Detail: b.detail})
 	}
 	return all, nil
 }
 
-// readLeads reads the oldest leads of all kinds.
+// readLeads reads the first leads of each sort.
 func readLeads(ctx context.Context, db driver.Reader) (outboxLeads, error) {
-	marks := table.Find(allMarks, schema.MarkRow{At: math.MinInt64})
-	leases := table.Find(relayErrors, schema.RelayLeaseRow{OwnerLease: relayrules.OwnerLease{At: time.UnixMicro(math.MinInt64)}})
+	owners := table.Find(schema.DueOwnersAfter, schema.BeforeDueOwners())
+	timers := table.Find(allTimers, schema.TimerRow{At: math.MinInt64})
 	parked := table.Find(parkedAfter, schema.ParkedRow{ParkedAt: time.UnixMicro(math.MinInt64)})
-	marks.Limit = relay.MaxBacklog
-	leases.Limit = relay.MaxBacklog
+	owners.Limit = relay.MaxBacklog
+	timers.Limit = relay.MaxBacklog
 	parked.Limit = relay.MaxBacklog
-	if err := db.Read(ctx, &marks.Read, &leases.Read, &parked.Read); err != nil {
+	if err := db.Read(ctx, &owners.Read, &timers.Read, &parked.Read); err != nil {
 		return outboxLeads{}, err
 	}
 	now, err := db.Now(ctx)
-	return outboxLeads{marks.Rows(), leases.Rows(), parked.Rows(), now}, err
+	return outboxLeads{owners.Rows(), timers.Rows(), parked.Rows(), now}, err
 }
 
 // follow counts the effects that leads point to, and reports whether more owners can be waiting.
 func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outboxLeads) (isCut bool, err error) {
-	first := table.Find(firstQueuedTimes)
-	first.Limit = 1
-	timers := table.Find(effectTimes)
-	parked := table.Find(effectTimes)
-	asked := map[int64]bool{}
-	ask := func(owner int64) bool {
-		if !asked[owner] && len(asked) < relay.MaxBacklog {
-			asked[owner] = true
-			first.Add(schema.EffectRow{Owner: owner, Phase: schema.EffectQueued})
-		}
-		return asked[owner]
-	}
-	leaseOf := map[int64]relayrules.OwnerLease{}
-	for _, row := range leads.leases {
-		ask(row.Owner)
-		leaseOf[row.Owner] = row.OwnerLease
-	}
-	dueMarks := 0
-	for _, row := range leads.marks {
-		isLater := row.Effect != "" && row.At > leads.now.UnixMicro()
-		if !isLater {
-			dueMarks++
-		}
-		if (isLater || ask(row.Owner)) && row.Effect != "" {
-			timers.Add(schema.EffectRow{Owner: row.Owner, Effect: durable.Effect{ID: row.Effect}})
-		}
-	}
-	for _, row := range leads.parked {
-		parked.Add(schema.EffectRow{Owner: row.Owner, Effect: durable.Effect{ID: row.Effect}})
-	}
-	if err := db.Read(ctx, &first.Read, &timers.Read, &parked.Read); err != nil {
-		return false, err
-	}
-	retriedAt, err := readRetries(ctx, db, first.Rows(), leaseOf)
+	first, err := ReadFirstQueued(ctx, db, leads.owners)
 	if err != nil {
 		return false, err
 	}
-	for row := range first.Each {
-		k.of(row.Kind).addWaiting(row, retriedAt[row.Owner])
-		if lease := leaseOf[row.Owner]; lease.EffectID == row.ID && lease.LastError != "" {
-			k.of(row.Kind).addFailed(row, lease)
+	retries := table.Find(resolutions) // only an effect that was tried before can have been parked
+	for _, owner := range leads.owners {
+		if row, isQueued := first[owner.Key]; isQueued && owner.Lease.IsRepeated(row.Effect) {
+			retries.Add(schema.ParkedRow{Owner: owner.Key, Effect: row.ID})
 		}
 	}
-	for row := range timers.Each {
-		switch {
-		case row.Phase != schema.EffectDelayed: // a claim has queued it, or it has a receipt
-		case row.NotBefore.After(leads.now):
-			k.of(row.Kind).addLater(row)
-		default:
-			k.of(row.Kind).addWaiting(row, time.Time{})
-			k.of(row.Kind).dueTimers++
-		}
+	parked := table.Find(effectStates)
+	parkedOwners := table.Find(ownerByKey)
+	for _, row := range leads.parked {
+		parked.Add(effectOf(row.Owner, row.Effect))
+		parkedOwners.Add(schema.OwnerRow{Key: row.Owner})
 	}
-	for row := range parked.Each {
-		if row.Phase == schema.EffectParked { // else somebody has recorded a receipt for it
-			k.of(row.Kind).Parked++
-		}
+	if err := db.Read(ctx, &retries.Read, &parked.Read, &parkedOwners.Read); err != nil {
+		return false, err
 	}
-	return max(len(asked), dueMarks) == relay.MaxBacklog, nil
-}
-
-// readRetries returns, by owner, when an operator has last retried the first effect. Only one that was tried before can have been parked.
-func readRetries(ctx context.Context, db driver.Reader, first []schema.EffectRow, leaseOf map[int64]relayrules.OwnerLease) (map[int64]time.Time, error) {
-	read := table.Find(resolutions)
-	for _, row := range first {
-		if leaseOf[row.Owner].IsRepeated(row.Effect) {
-			read.Add(schema.ParkedRow{Owner: row.Owner, Effect: row.ID})
-		}
-	}
-	if read.LookUps.Len() == 0 {
-		return nil, nil
-	}
-	err := db.Read(ctx, &read.Read)
 	retriedAt := map[int64]time.Time{}
-	for row := range read.Each {
+	for row := range retries.Each {
 		retriedAt[row.Owner] = row.ResolvedAt
 	}
-	return retriedAt, err
+	for _, owner := range leads.owners {
+		if row, isQueued := first[owner.Key]; isQueued {
+			k.of(row.Kind).addWaiting(row, retriedAt[owner.Key])
+			if owner.Lease.EffectID == row.ID && owner.Lease.LastError != "" {
+				k.of(row.Kind).addFailed(row, owner.Lease)
+			}
+		}
+	}
+	dueTimers := 0
+	for _, timer := range leads.timers {
+		row := effectOf(timer.Owner, timer.Effect)
+		if row.NotBefore = time.UnixMicro(timer.At).UTC(); row.NotBefore.After(leads.now) {
+			k.of(timer.Kind).addLater(row)
+			continue
+		}
+		k.of(timer.Kind).addWaiting(row, time.Time{})
+		k.of(timer.Kind).dueTimers++
+		dueTimers++
+	}
+	entries := EntriesOf(parkedOwners.Rows()...)
+	for row := range parked.Each {
+		if row.Phase == schema.EffectParked { // else somebody has recorded a receipt for it
+			k.of(row.Kind).addParked(row, entries[row.Owner])
+		}
+	}
+	return max(len(leads.owners), dueTimers) == relay.MaxBacklog, nil
 }
 
-// addHidden adds the first owners of the kinds of which none was among the oldest.
+// addHidden adds the first owners and due timers of the kinds of which the leads have none.
 func (k kindBacklogs) addHidden(ctx context.Context, db driver.Reader, now time.Time) error {
+	isHidden := func(kind string) bool { return k[kind] == nil || k[kind].Owners == 0 }
 	earliest, _, err := new(kindScanner).scan(ctx, db, thoroughScan)
 	if err != nil {
 		return err
 	}
-	marks := table.Find(marksOf)
-	leases := table.Find(relayErrorsOfKind)
-	marks.Limit = hiddenRows
-	leases.Limit = hiddenRows
+	owners := table.Find(ownersOfKind)
+	owners.Limit = hiddenRows
 	for kind := range earliest {
-		if b := k[kind]; b == nil || b.Owners == 0 {
-			marks.Add(schema.MarkRow{Kind: kind})
-			leases.Add(leaseOfKind(kind))
+		if isHidden(kind) {
+			owners.Add(schema.DueCursor(kind, time.Time{}))
 		}
 	}
-	if err := db.Read(ctx, &marks.Read, &leases.Read); err != nil {
+	timers := table.Find(timersOfKind, schema.TimerRow{At: math.MinInt64})
+	timers.Limit = hiddenRows
+	if err := db.Read(ctx, &owners.Read, &timers.Read); err != nil {
 		return err
 	}
-	due := slices.DeleteFunc(marks.Rows(), func(m schema.MarkRow) bool { return dueTime(m).After(now) })
-	_, err = k.follow(ctx, db, outboxLeads{marks: due, leases: leases.Rows(), now: now})
+	leads := outboxLeads{owners: owners.Rows(), timers: timers.Rows(), now: now}
+	for kind, n := "", 0; n < kindScanReads; n++ {
+		next := table.Find(timerKindAfter, schema.TimerRow{Kind: kind})
+		next.Limit = 1
+		if err := db.Read(ctx, &next.Read); err != nil {
+			return err
+		}
+		if next.Found.Len() == 0 {
+			break
+		}
+		kind = next.Row(0).Kind
+		leads.timers = append(leads.timers, next.Row(0))
+	}
+	leads.timers = slices.DeleteFunc(leads.timers, func(t schema.TimerRow) bool { return t.At > now.UnixMicro() || !isHidden(t.Kind) })
+	_, err = k.follow(ctx, db, leads)
 	return err
 }
 
@@ -237,6 +215,7 @@ func (k kindBacklogs) name(ctx context.Context, db driver.Reader) error {
 	for _, b := range k {
 		names[b.oldest.Owner] = ""
 		names[b.failing.Owner] = ""
+		names[b.holder.Owner] = ""
 	}
 	delete(names, 0)
 	owners := table.Find(ownerNames)
@@ -251,6 +230,9 @@ func (k kindBacklogs) name(ctx context.Context, db driver.Reader) error {
 	}
 	for _, b := range k {
 		b.FailingOwner = names[b.failing.Owner]
+		if owner := names[b.holder.Owner]; owner != "" {
+			b.detail.Holder = countersign.NewSubject(countersign.EffectSubject, owner, b.holder.ID)
+		}
 		if owner := names[b.oldest.Owner]; owner != "" {
 			b.detail.Oldest = countersign.NewSubject(countersign.EffectSubject, owner, b.oldest.ID)
 		}
@@ -290,6 +272,16 @@ func (b *kindBacklog) addFailed(row schema.EffectRow, lease relayrules.OwnerLeas
 		b.failing = schema.EffectKey{Owner: row.Owner, ID: row.ID}
 		b.FailingEffect = row.ID
 		b.Error = lease.LastError
+	}
+}
+
+// addParked counts a parked effect. entry is that of its owner.
+func (b *kindBacklog) addParked(row schema.EffectRow, entry schema.QueueEntry) {
+	b.Parked++
+	if entry.HeldAt == row.AcceptedAt {
+		b.heldOwners = append(b.heldOwners, row.Owner)
+		b.detail.HeldKeys++
+		b.holder = cmp.Or(b.holder, schema.EffectKey{Owner: row.Owner, ID: row.ID})
 	}
 }
 

@@ -34,7 +34,7 @@ const offerTime = 150 * time.Millisecond
 
 // An offer is a transaction that has locked a busy owner, and waits for a claim.
 type offer struct {
-	candidate
+	owner   int64
 	kinds   []string // of the claim that has skipped the owner
 	storeID string
 
@@ -45,7 +45,7 @@ type offer struct {
 }
 
 // A claimBody runs a claim in a transaction that has locked its owner.
-type claimBody func(ctx context.Context, tx driver.Tx) error
+type claimBody func(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error
 
 // offers has those that no claim has taken, the oldest first. It is safe for concurrent use.
 type offers struct {
@@ -87,21 +87,17 @@ func (s *offers) miss(o *offer) bool {
 	return true
 }
 
-// noteSkipped is step 1. c has ended, and found were its candidates.
-func noteSkipped(r *Relays, c *effectClaim, found []candidate) {
+// noteSkipped is step 1. c has ended.
+func (r *Relays) noteSkipped(c *effectClaim, locked, skipped []schema.OwnerRow) {
 	if !r.batcher.IsRemote() {
 		return
 	}
-	for owner := range c.owners {
-		r.busy.Locked(owner)
+	for _, owner := range locked {
+		r.busy.Locked(owner.Key)
 	}
-	var kinds []string
-	if len(c.skipped) > 0 {
-		kinds = slices.Clone(c.request.Kinds)
-	}
-	r.busy.Skipped(c.skipped, func(owner int64) bool {
-		i := slices.IndexFunc(found, func(s candidate) bool { return s.owner == owner })
-		return r.offerWhenLocked(&offer{candidate: found[i], kinds: kinds, storeID: c.storeID})
+	kinds := slices.Clone(c.request.Kinds)
+	r.busy.Skipped(skipped, func(owner int64) bool {
+		return r.offerWhenLocked(&offer{owner: owner, kinds: kinds, storeID: c.storeID})
 	})
 }
 
@@ -120,15 +116,17 @@ func (r *Relays) offerWhenLocked(o *offer) (gotLock bool) {
 	var claim claimBody
 	result := unknownClaim(errOfferPanicked)
 	defer func() { o.result <- result }() // also after a panic, or a claim that has taken the offer would wait for ever
-	result = txn.AwaitOwner(ctx, r.db, o.owner, func(ctx context.Context, tx driver.Tx, _ schema.OwnerRow) error {
+	result = txn.AwaitOwner(ctx, r.db, o.owner, func(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
 		if !gotLock { // else the driver repeats the transaction
 			gotLock = true
-			claim = r.awaitClaim(o)
+			if now, err := tx.Now(ctx); err == nil && owner.IsDue(now) { // another relay may have held the lock
+				claim = r.awaitClaim(o)
+			}
 		}
 		if claim == nil {
 			return errOfferMissed
 		}
-		return claim(ctx, tx)
+		return claim(ctx, tx, owner)
 	}, unknownClaim)
 	return gotLock
 }
@@ -163,30 +161,26 @@ func (r *Relays) claimOffered(ctx context.Context, req relay.ClaimEffects) ([]re
 	c := &effectClaim{request: req, storeID: o.storeID, isolation: r.isolation}
 	var err error
 	if o.isMissed {
-		err = txn.AwaitOwner(ctx, r.db, o.owner, func(ctx context.Context, tx driver.Tx, _ schema.OwnerRow) error {
-			return c.executeFor(ctx, tx, o.candidate)
-		}, unknownClaim)
+		err = txn.AwaitOwner(ctx, r.db, o.owner, c.executeFor, unknownClaim)
 	} else {
 		defer context.AfterFunc(ctx, o.cancel)()
-		o.claims <- func(ctx context.Context, tx driver.Tx) error { return c.executeFor(ctx, tx, o.candidate) }
+		o.claims <- c.executeFor
 		err = <-o.result
 	}
 	if err != nil {
-		c.withdraw()
+		c.begin()
 		if _, isBusy := errors.AsType[*store.BusyError](err); isBusy {
 			return nil, nil
 		}
 		return nil, err
 	}
-	reportParks(ctx, req.Logger, c.parks)
-	for i := range c.claimed {
-		c.claimed[i].AskedAt = c.began
-	}
+	r.finishClaim(ctx, c)
 	return c.claimed, nil
 }
 
 // executeFor is execute for one owner that the transaction has waited for.
-func (c *effectClaim) executeFor(ctx context.Context, tx driver.Tx, owner candidate) error {
+func (c *effectClaim) executeFor(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
+	c.begin()
 	if c.request.SeparateSuspects {
 		now, err := tx.Now(ctx)
 		if err != nil {
@@ -194,7 +188,7 @@ func (c *effectClaim) executeFor(ctx context.Context, tx driver.Tx, owner candid
 		}
 		c.isolation.beginClaim(now)
 	}
-	return c.execute(ctx, tx, []candidate{owner})
+	return c.execute(ctx, tx, []schema.OwnerRow{owner})
 }
 
 func unknownClaim(err error) error { return &relay.UnknownOutcomeError{Op: "claim", Err: err} }

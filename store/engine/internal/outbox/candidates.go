@@ -9,22 +9,17 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A candidate is an owner that can have something to publish.
-type candidate struct {
-	owner int64
-	marks []schema.MarkRow
-}
-
-// dueOwners are the marks and leases that a claim has found due, before its transaction.
+// dueOwners are what a claim has found due, before its transaction. The rows have only the [dueColumns].
 type dueOwners struct {
-	all    []int64                    // in the order in which they were read
-	byKind map[string][]int64         // likewise; an owner can be listed twice, and under several kinds
-	marks  map[int64][]schema.MarkRow // has a key for each owner of all
+	all    map[int64]schema.OwnerRow    // by key
+	byKind map[string][]schema.OwnerRow // the oldest first
+	timers []schema.TimerRow            // the first of each range that has a due one
 
-	takenOver map[int64]bool // those of all whose leases have lost attempts
-	aside     int            // how many of them were removed from all and byKind
+	takenOver []schema.OwnerRow // those whose leases have lost attempts
+	aside     int               // how many of them were removed from all and byKind
 
 	now     time.Time     // the store's, at the last read
 	next    time.Duration // until others are due
@@ -33,124 +28,75 @@ type dueOwners struct {
 	hasLeaseAhead bool // see [clockRepair]
 }
 
-func newDueOwners() *dueOwners {
-	return &dueOwners{byKind: map[string][]int64{}, marks: map[int64][]schema.MarkRow{}, takenOver: map[int64]bool{}, next: time.Hour}
-}
-
-// dueCounts say how many rows of a page are due: marks or leases, whichever are more.
-type dueCounts struct {
-	total  int
-	byKind map[string]int
-}
-
-// addPage adds the rows that are due.
-func (d *dueOwners) addPage(page duePage) dueCounts {
-	d.now = page.now
-	d.next = min(d.next, page.next)
-	leases := dueCounts{byKind: map[string]int{}}
-	for _, row := range page.leases {
-		if row.At.After(d.now) {
-			d.next = min(d.next, row.At.Sub(d.now))
-			d.hasLeaseAhead = d.hasLeaseAhead || row.IsAhead(d.now)
+// add adds the rows of a page that are due, and returns their number by kind.
+func (d *dueOwners) add(page []schema.OwnerRow) (counts map[string]int) {
+	counts = map[string]int{}
+	for _, row := range page {
+		d.hasLeaseAhead = d.hasLeaseAhead || row.Lease.IsAhead(d.now)
+		if !row.IsDue(d.now) {
+			d.next = min(d.next, row.Lease.At.Sub(d.now))
 			continue
 		}
-		leases.total++
-		leases.byKind[row.Kind]++
-		d.add(row.Owner, row.Kind)
-		if row.Begin(durable.Effect{ID: row.EffectID}).LostAttempts() > 0 {
-			d.takenOver[row.Owner] = true
-		}
-	}
-	marks := dueCounts{byKind: map[string]int{}}
-	for _, row := range page.marks {
-		if at := dueTime(row); at.After(d.now) {
-			d.next = min(d.next, at.Sub(d.now))
+		counts[row.Kind()]++
+		if _, isKnown := d.all[row.Key]; isKnown { // two pages can overlap
 			continue
 		}
-		marks.total++
-		marks.byKind[row.Kind]++
-		d.add(row.Owner, row.Kind)
-		d.marks[row.Owner] = append(d.marks[row.Owner], row)
+		txn.Put(&d.all, row.Key, row)
+		txn.Put(&d.byKind, row.Kind(), append(d.byKind[row.Kind()], row))
+		if isTakenOver(row) {
+			d.takenOver = append(d.takenOver, row)
+		}
 	}
-	for kind, n := range leases.byKind {
-		marks.byKind[kind] = max(marks.byKind[kind], n)
-	}
-	return dueCounts{total: max(marks.total, leases.total), byKind: marks.byKind}
+	return counts
 }
 
-// dueTime returns from when on a mark is due. Only that of a timer waits: the clock of a commit can be a little ahead of ours.
-func dueTime(mark schema.MarkRow) time.Time {
-	if mark.Effect == "" {
-		return time.Time{}
-	}
-	return time.UnixMicro(mark.At)
+func isTakenOver(owner schema.OwnerRow) bool {
+	return owner.Lease.Begin(durable.Effect{ID: owner.Lease.EffectID}).LostAttempts() > 0
 }
 
 // count returns how many owners of a kind were found. Those that were taken over don't count, because they may have to wait.
 func (d *dueOwners) count(kind string) int {
-	n := 0
-	for _, owner := range distinct(d.byKind[kind]) {
-		if !d.takenOver[owner] {
-			n++
+	n := len(d.byKind[kind])
+	for _, owner := range d.takenOver {
+		if owner.Kind() == kind {
+			n--
 		}
 	}
 	return n
 }
 
-func (d *dueOwners) add(owner int64, kind string) {
-	if _, isKnown := d.marks[owner]; !isKnown {
-		d.marks[owner] = nil
-		d.all = append(d.all, owner)
-	}
-	d.byKind[kind] = append(d.byKind[kind], owner)
-}
-
-// choose returns the candidates of a claim.
-func (d *dueOwners) choose(req relay.ClaimEffects) []candidate {
-	owners := someOf(d.all, req.Owners)
-	if req.KindLimits != nil {
-		owners = d.spread(req)
-	}
-	found := make([]candidate, len(owners))
-	for i, owner := range owners {
-		found[i] = d.candidate(owner)
-	}
-	return found
-}
-
-func (d *dueOwners) candidate(owner int64) candidate {
-	return candidate{owner: owner, marks: distinct(d.marks[owner])} // two pages can overlap
-}
-
-// spread takes each owner from the kind that has the most room left.
-func (d *dueOwners) spread(req relay.ClaimEffects) []int64 {
+// choose returns the candidates of a claim. With limits, it takes each owner from the kind that has the most room left.
+// Otherwise it takes the oldest.
+func (d *dueOwners) choose(req relay.ClaimEffects) (chosen []schema.OwnerRow) {
 	type kindQueue struct {
-		owners    []int64
+		owners    []schema.OwnerRow
 		room      int
 		isLimited bool
 	}
 	var queues []*kindQueue
 	for _, kind := range rotated(slices.Sorted(maps.Keys(d.byKind))) { // no kind wins every tie
 		_, isLimited := req.KindLimits[kind]
-		room := roomOf(req.KindLimits, kind, req.Owners)
-		queues = append(queues, &kindQueue{someOf(distinct(d.byKind[kind]), min(room, req.Owners)), room, isLimited})
+		queues = append(queues, &kindQueue{d.byKind[kind], roomOf(req.KindLimits, kind, req.Owners), isLimited})
 	}
-	var chosen []int64
+	isBetter := func(q, best *kindQueue) bool {
+		if req.KindLimits == nil {
+			return q.owners[0].Lease.At.Before(best.owners[0].Lease.At)
+		}
+		return q.room > best.room || q.room == best.room && best.isLimited && !q.isLimited
+	}
 	for len(chosen) < req.Owners {
 		var best *kindQueue
 		for _, q := range queues {
-			if len(q.owners) > 0 && (best == nil || q.room > best.room || q.room == best.room && best.isLimited && !q.isLimited) {
+			if len(q.owners) > 0 && q.room > 0 && (best == nil || isBetter(q, best)) {
 				best = q
 			}
 		}
 		if best == nil {
 			break
 		}
-		if !slices.Contains(chosen, best.owners[0]) {
-			chosen = append(chosen, best.owners[0])
-			best.room--
-		}
+		chosen = append(chosen, best.owners[0])
 		best.owners = best.owners[1:]
+		best.room--
 	}
 	return chosen
 }
@@ -163,39 +109,8 @@ func roomOf(limits map[string]int, kind string, otherwise int) int {
 	return otherwise
 }
 
-// someOf returns up to n neighbours. Relays that claim at the same time should not all choose the same owners, so it takes a random
-// block. The first owners are in it as often as any, which they would not be if it could begin anywhere.
-func someOf(owners []int64, n int) []int64 {
-	if len(owners) <= n || n == 0 {
-		return owners[:min(n, len(owners))]
-	}
-	blocks := (len(owners) + n - 1) / n
-	first := min(n*randomBelow(blocks), len(owners)-n)
-	return owners[first : first+n]
-}
-
 // rotated returns a copy that begins with a random kind.
 func rotated(kinds []string) []string {
-	first := randomBelow(max(len(kinds), 1))
+	first := rand.IntN(max(len(kinds), 1)) //nolint:gosec // it is no secret
 	return slices.Concat(kinds[first:], kinds[:first])
-}
-
-func randomBelow(n int) int {
-	return int(rand.Uint32() % uint32(n)) //nolint:gosec // it is small
-}
-
-// distinct returns the first of each value, in their order.
-func distinct[T comparable](values []T) []T {
-	if len(values) < 2 {
-		return values
-	}
-	seen := make(map[T]bool, len(values))
-	kept := make([]T, 0, len(values))
-	for _, v := range values {
-		if !seen[v] {
-			seen[v] = true
-			kept = append(kept, v)
-		}
-	}
-	return kept
 }

@@ -4,13 +4,16 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
+	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
+	"github.com/countersign/countersign/store/internal/contended"
 )
 
 // ClaimEffects implements [relay.Store].
@@ -30,6 +33,7 @@ func (r *Relays) ClaimEffects(ctx context.Context, req relay.ClaimEffects) ([]re
 }
 
 const (
+	spareRows     = 16                    // of a page, besides those that the claim wants
 	maxCandidates = 10_000                // owners of a kind, if those before them are locked
 	lockedPause   = 20 * time.Millisecond // about how long a relay waits if all owners are locked
 )
@@ -39,7 +43,8 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 	if claimed, err := r.claimOffered(ctx, req); err != nil || len(claimed) > 0 {
 		return claimed, 0, err
 	}
-	for limit := r.contention.pageSize(req.Owners); ; {
+	hasQueuedTimers := false
+	for limit := req.Owners + spareRows; ; {
 		due, err := r.findDue(ctx, req, limit)
 		if err != nil {
 			return nil, 0, err
@@ -48,43 +53,30 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		if err != nil {
 			return nil, 0, err
 		}
+		if len(due.timers) > 0 && (!hasQueuedTimers || len(found) == 0) {
+			if hasQueuedTimers, err = r.queueTimers(ctx, due, req); err != nil {
+				return nil, 0, err
+			} else if hasQueuedTimers {
+				continue
+			}
+			due.next = min(due.next, lockedPause)
+		}
 		canGrow := due.hasMore && limit < maxCandidates
-		if canGrow && due.aside > limit/2 { // suspects fill the page, and hide other owners
+		if canGrow && due.aside > spareRows/2 && len(due.all) < req.Owners { // suspects fill the page, and hide other owners
 			limit *= 4
 			continue
 		}
 		if len(found) == 0 {
 			return nil, due.next, nil
 		}
-		id, err := r.id.Use(ctx)
-		if err != nil {
-			return nil, 0, err
-		}
-		c := &effectClaim{request: req, storeID: id, isolation: r.isolation}
-		err = r.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
-			return c.execute(ctx, tx, found)
-		})
-		if err != nil {
-			c.withdraw()
-		} else {
-			reportParks(ctx, req.Logger, c.parks)
-			noteSkipped(r, c, found)
-			r.contention.note(due.hasMore && c.hasCollided(found))
-		}
-		if _, busy := errors.AsType[*store.BusyError](err); busy && req.Wait > 0 {
-			c.held = len(found)
-			err = nil
-		}
+		c, err := r.leaseSome(ctx, req, due, found)
 		switch {
 		case err != nil:
 			return nil, 0, err
 		case len(c.claimed) > 0:
-			for i := range c.claimed {
-				c.claimed[i].AskedAt = c.began
-			}
 			return c.claimed, due.next, nil
-		case c.held < len(found): // the others had nothing any more
-		case canGrow:
+		case len(c.changed) > 0 || c.held < len(found): // the others had nothing any more
+		case canGrow && !c.hasWindows:
 			limit *= 4
 		default:
 			return nil, lockedPause/2 + time.Duration(rand.Uint32())%lockedPause, nil
@@ -92,8 +84,52 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 	}
 }
 
+// leaseSome runs the transaction of a claim. A claim that can wait takes a busy store for locked owners.
+func (r *Relays) leaseSome(ctx context.Context, req relay.ClaimEffects, due *dueOwners, found []schema.OwnerRow) (*effectClaim, error) {
+	id, err := r.id.Use(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c := &effectClaim{request: req, storeID: id, isolation: r.isolation}
+	locks := &claimLocks{candidates: found, due: due, takesTurns: r.optimists != nil && !r.optimists.HasOptimists()}
+	body := func(ctx context.Context, tx driver.Tx) error {
+		c.begin()
+		locked, err := locks.take(ctx, tx)
+		if err != nil {
+			return err
+		}
+		return c.execute(ctx, tx, locked)
+	}
+	for err = r.change(ctx, "claim", body); errors.Is(err, contended.ErrTaken); err = r.change(ctx, "claim", body) {
+		locks.noteConflict()
+	}
+	c.hasWindows = locks.hasWindows
+	if err != nil {
+		c.begin()
+		c.held = len(found)
+		if _, isBusy := errors.AsType[*store.BusyError](err); isBusy && req.Wait > 0 || errors.Is(err, contended.ErrAllTaken) {
+			err = nil
+		}
+		return c, err
+	}
+	skipped := locks.skipped()
+	c.held += len(skipped)
+	r.noteSkipped(c, locks.locked, skipped)
+	r.finishClaim(ctx, c)
+	return c, nil
+}
+
+// finishClaim follows the commit of a claim.
+func (r *Relays) finishClaim(ctx context.Context, c *effectClaim) {
+	reportParks(ctx, c.request.Logger, c.parks)
+	r.keepOwners(slices.Clone(c.changed)...)
+	for i := range c.claimed {
+		c.claimed[i].AskedAt = c.began
+	}
+}
+
 // choose returns the candidates of a claim.
-func (r *Relays) choose(ctx context.Context, due *dueOwners, req relay.ClaimEffects) ([]candidate, error) {
+func (r *Relays) choose(ctx context.Context, due *dueOwners, req relay.ClaimEffects) ([]schema.OwnerRow, error) {
 	if req.SeparateSuspects {
 		return r.chooseSeparately(ctx, due, req)
 	}

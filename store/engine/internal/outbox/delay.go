@@ -20,7 +20,7 @@ import (
 // WakeEffect implements [relay.Waker].
 //
 // The delay after a failure is only the time in the owner's lease. Relays remember none, and the effects behind the failed one have
-// none of their own. So one write lets all of them go, in their order, also for the relays of older releases.
+// none of their own. So one write lets all of them go, in their order.
 func (r *Relays) WakeEffect(ctx context.Context, req relay.WakeEffect) error {
 	owner, id := req.Owner, req.EffectID
 	subject := countersign.NewSubject(countersign.EffectSubject, owner, id)
@@ -49,11 +49,11 @@ func endDelay(ctx context.Context, tx driver.Tx, owner, id string, act audit.Act
 	if err := tx.Read(ctx, &locked.Read); err != nil || locked.Found.Len() == 0 || locked.Row(0).Closed == schema.OwnerErased {
 		return unknown, err
 	}
-	key := locked.Row(0).Key
-	effects := table.Find(effectTimes, schema.EffectRow{Owner: key, Effect: durable.Effect{ID: id}})
-	leases := table.Find(relayLeaseOf, schema.RelayLeaseRow{Owner: key})
-	queued := FindFirstQueued([]int64{key})
-	if err := tx.Read(ctx, &effects.Read, &leases.Read, &queued.Read); err != nil || effects.Found.Len() == 0 {
+	row := locked.Row(0)
+	effects := table.Find(effectStates, effectOf(row.Key, id))
+	queued := table.Find(queuedStates, schema.EffectRow{Owner: row.Key, Phase: schema.EffectQueued})
+	queued.Limit = 1
+	if err := tx.Read(ctx, &effects.Read, &queued.Read); err != nil || effects.Found.Len() == 0 {
 		return unknown, err
 	}
 	now, err := tx.Now(ctx)
@@ -61,19 +61,15 @@ func endDelay(ctx context.Context, tx driver.Tx, owner, id string, act audit.Act
 		return unknown, err
 	}
 	now = eventrules.Microseconds(now)
-	var lease schema.RelayLeaseRow
-	for row := range leases.Each {
-		lease = row
-	}
 	var first string
-	for row := range queued.Each {
-		first = row.ID
+	for e := range queued.Each {
+		first = e.ID
 	}
-	result := decideDelay(effects.Row(0), first, lease, now)
+	result := decideDelay(effects.Row(0), first, row.QueueEntry, now)
 	if result.Outcome != inspect.DelayEnded {
 		return result, nil
 	}
-	lease.At = now // the attempts stay, so the effect is parked after as many as before
+	row.Lease.At = now // the attempts stay, so the effect is parked after as many as before
 	tx.Notify(ownerrows.EffectsNotice)
-	return result, tx.Write(ctx, table.Put(schema.RelayLeaseTable, lease).Write, acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))
+	return result, tx.Write(ctx, table.Update(schema.OwnerTable, ownerrows.SetQueueEntry, row).Write, acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))
 }

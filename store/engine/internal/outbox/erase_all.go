@@ -12,7 +12,8 @@ import (
 	"github.com/countersign/countersign/durable"
 	ownerrules "github.com/countersign/countersign/durable/rules"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/inspect"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
@@ -25,8 +26,6 @@ import (
 // receivers have stored, and the ledger gets the outcome that it may be waiting for.
 
 const messagesErasedAtOnce = 100
-
-var effectStates = table.With(schema.EffectByID, table.Show("owner_key effect_id accepted_at kind not_before phase receipt_id"))
 
 func unknownErasure(err error) error { return &audit.UnknownOutcomeError{Err: err} }
 
@@ -63,7 +62,7 @@ func reject(ctx context.Context, tx driver.Tx, effects []inspect.EffectRef) (lea
 			owners[o.ID] = o.OwnerRow
 		}
 	}
-	rows, leases, err := readMessages(ctx, tx, owners, effects)
+	rows, err := readMessages(ctx, tx, owners, effects)
 	if err != nil {
 		return nil, err
 	}
@@ -75,7 +74,7 @@ func reject(ctx context.Context, tx driver.Tx, effects []inspect.EffectRef) (lea
 		row := rows[e]
 		switch request := b.Requests[i]; {
 		case row.Phase == 0: // it is gone, or has a receipt
-		case isLeased(row, leases[row.Owner], now):
+		case isLeased(row, owners[e.Owner].QueueEntry, now):
 			leased = append(leased, e)
 		default:
 			request.Decide(&b.Owners[e.Owner].Slice)
@@ -84,16 +83,20 @@ func reject(ctx context.Context, tx driver.Tx, effects []inspect.EffectRef) (lea
 			}
 		}
 	}
-	if err := b.Write(ctx, tx, eventrules.Microseconds(now)); err != nil {
+	now = eventrules.Microseconds(now)
+	if err := b.Write(ctx, tx, now); err != nil {
 		return nil, err
 	}
-	return leased, RouteAfterReceipts(ctx, tx, b)
+	return leased, RouteAfterReceipts(ctx, tx, b, now)
 }
 
-// rejectionOf returns the request for a receipt. Its id is random, because a user can have given the effect's id to another receipt.
+// rejectionOf returns the request for a receipt. For an owner's effect its id is random, because a user can have given
+// the effect's id to another receipt.
 func rejectionOf(e inspect.EffectRef) *ownerrows.Request {
-	empty := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte{}}
-	receipt := durable.TerminalReceipt{ID: rand.Text(), EffectID: e.ID, Outcome: durable.Rejected, Payload: empty}
+	receipt := durable.TerminalReceipt{ID: e.ID, EffectID: e.ID, Outcome: durable.Rejected, Payload: schema.EmptyPayload()}
+	if !reserved.IsOwner(e.Owner) {
+		receipt.ID = rand.Text()
+	}
 	return &ownerrows.Request{
 		Touch: ownerrules.Touch{Owner: e.Owner, Effects: []string{e.ID}},
 		Rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
@@ -103,38 +106,30 @@ func rejectionOf(e inspect.EffectRef) *ownerrows.Request {
 }
 
 // isLeased reports whether a relay may be publishing a message.
-func isLeased(e schema.EffectRow, lease schema.RelayLeaseRow, now time.Time) bool {
-	return e.Phase == schema.EffectQueued && lease.Relay != "" && lease.At.After(now) && e.AcceptedAt <= lease.Given
+func isLeased(e schema.EffectRow, entry schema.QueueEntry, now time.Time) bool {
+	return e.Phase == schema.EffectQueued && entry.IsLeased(now) && e.AcceptedAt <= entry.Lease.Given
 }
 
-// readMessages returns those of some messages that exist, without their payloads, and the leases by the keys of the owners.
+// readMessages returns those of some messages that exist, without their payloads.
 func readMessages(
 	ctx context.Context, tx driver.Tx, owners map[string]schema.OwnerRow, effects []inspect.EffectRef,
-) (map[inspect.EffectRef]schema.EffectRow, map[int64]schema.RelayLeaseRow, error) {
+) (map[inspect.EffectRef]schema.EffectRow, error) {
 	messages := table.Find(effectStates)
 	for _, e := range effects {
 		if owner, exists := owners[e.Owner]; exists {
 			messages.Add(schema.EffectRow{Owner: owner.Key, Effect: durable.Effect{ID: e.ID}})
 		}
 	}
-	ofOwners := table.Find(relayLeaseOf)
 	ids := map[int64]string{}
 	for _, owner := range owners {
-		ofOwners.Add(schema.RelayLeaseRow{Owner: owner.Key})
 		ids[owner.Key] = owner.ID
 	}
-	if err := tx.Read(ctx, &messages.Read, &ofOwners.Read); err != nil {
-		return nil, nil, err
-	}
+	err := tx.Read(ctx, &messages.Read)
 	rows := map[inspect.EffectRef]schema.EffectRow{}
 	for row := range messages.Each {
 		rows[inspect.EffectRef{Owner: ids[row.Owner], ID: row.ID}] = row
 	}
-	leases := map[int64]schema.RelayLeaseRow{}
-	for lease := range ofOwners.Each {
-		leases[lease.Owner] = lease
-	}
-	return rows, leases, nil
+	return rows, err
 }
 
 // DeleteAll is the port's DeleteEffects. It deletes what [EraseMessage] does, and the reserved owners that have become empty.
@@ -171,18 +166,20 @@ func deleteBatch(ctx context.Context, tx driver.Tx, effects []inspect.EffectRef)
 			keys = append(keys, owner.Key)
 		}
 	}
-	rows, leases, err := readMessages(ctx, tx, owners, effects)
+	rows, err := readMessages(ctx, tx, owners, effects)
 	if err != nil {
 		return err
 	}
-	deletion := newMessageDeletion()
+	deletion := NewDeletion()
+	var cleared []driver.Write
 	for e, row := range rows {
 		if row.ReceiptID == "" {
 			return &durable.PendingEffectsError{Owner: e.Owner, EffectID: e.ID}
 		}
-		deletion.add(row, leases[row.Owner])
+		deletion.Add(row)
+		cleared = append(cleared, clearLastError(owners[e.Owner], e.ID))
 	}
-	if err := tx.Write(ctx, deletion.writes()...); err != nil {
+	if err := tx.Write(ctx, append(deletion.Writes(), cleared...)...); err != nil {
 		return err
 	}
 	empty, err := withoutEffects(ctx, tx, keys)

@@ -15,7 +15,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// EraseMessage is the port's EraseOutboxMessage. It deletes what retention would, so every release can work with what is left, and
+// EraseMessage is the port's EraseOutboxMessage. It deletes what retention would, and
 // retention deletes a reserved owner that has become empty. A message with a receipt has no place in the order of its key, and no
 // lease covers it. So neither the other messages nor a relay that holds the owner are affected.
 func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act audit.Act) (found bool, err error) {
@@ -33,8 +33,7 @@ func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act a
 			return err
 		}
 		effects := table.Find(schema.EffectByID, schema.EffectRow{Owner: locked.Row(0).Key, Effect: durable.Effect{ID: id}})
-		leases := table.Find(relayLeaseOf, schema.RelayLeaseRow{Owner: locked.Row(0).Key})
-		if err := tx.Read(ctx, &effects.Read, &leases.Read); err != nil || effects.Found.Len() == 0 {
+		if err := tx.Read(ctx, &effects.Read); err != nil || effects.Found.Len() == 0 {
 			return err
 		}
 		found = true
@@ -46,50 +45,48 @@ func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act a
 		if err != nil {
 			return err
 		}
-		var lease schema.RelayLeaseRow
-		for row := range leases.Each {
-			lease = row
-		}
-		deletion := newMessageDeletion()
-		deletion.add(message, lease)
-		return tx.Write(ctx, append(deletion.writes(), acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))...)
+		deletion := NewDeletion()
+		deletion.Add(message)
+		cleared := clearLastError(locked.Row(0), id)
+		return tx.Write(ctx, append(deletion.Writes(), cleared, acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))...)
 	}, unknownErasure)
 	return found, err
 }
 
-// A messageDeletion has the writes that delete messages which have receipts.
-type messageDeletion struct {
-	cleared  *table.Write[schema.RelayLeaseRow]
-	marks    *table.Write[schema.MarkRow]
+var setLastError = table.Setting(&schema.OwnerTable.Table, "last_error")
+
+// clearLastError returns the write that deletes the error of an erased message from its owner's row. It would stay
+// there until the next message is claimed.
+func clearLastError(owner schema.OwnerRow, id string) driver.Write {
+	cleared := table.Update(schema.OwnerTable, setLastError)
+	if owner.Lease.EffectID == id && owner.Lease.LastError != "" {
+		cleared.Add(schema.OwnerRow{Key: owner.Key})
+	}
+	return cleared.Write
+}
+
+// A Deletion has the writes that delete effects which have receipts.
+type Deletion struct {
 	effects  *table.Write[schema.EffectRow]
 	receipts *table.Write[schema.ReceiptRow]
 	parked   *table.Write[schema.ParkedRow]
 }
 
-func newMessageDeletion() messageDeletion {
-	return messageDeletion{
-		cleared:  table.Put(schema.RelayLeaseTable),
-		marks:    table.Delete(schema.MarkTable),
-		effects:  table.Delete(schema.OutboxTable),
-		receipts: table.Delete(schema.ReceiptTable),
-		parked:   table.Delete(schema.ParkedTable),
+// NewDeletion returns an empty one.
+func NewDeletion() Deletion {
+	return Deletion{table.Delete(schema.OutboxTable), table.Delete(schema.ReceiptTable), table.Delete(schema.ParkedTable)}
+}
+
+// Add adds an effect.
+func (d Deletion) Add(e schema.EffectRow) {
+	d.effects.Add(e)
+	d.parked.Add(schema.ParkedRow{Owner: e.Owner, Effect: e.ID})
+	if _, isOwn := e.OwnReceipt(); !isOwn {
+		d.receipts.Add(schema.ReceiptRow{Owner: e.Owner, Receipt: durable.Receipt{ID: e.ReceiptID}})
 	}
 }
 
-// add adds a message. lease is that of its owner, or the zero value.
-func (d messageDeletion) add(message schema.EffectRow, lease schema.RelayLeaseRow) {
-	if lease.EffectID == message.ID && lease.LastError != "" { // it stays until the key's next message is claimed
-		lease.LastError = ""
-		d.cleared.Add(lease)
-	}
-	if !message.NotBefore.IsZero() { // that of a cancelled timer stays until its time
-		d.marks.Add(schema.MarkRow{Kind: message.Kind, At: message.NotBefore.UnixMicro(), Owner: message.Owner, Effect: message.ID})
-	}
-	d.effects.Add(message)
-	d.receipts.Add(schema.ReceiptRow{Owner: message.Owner, Receipt: durable.Receipt{ID: message.ReceiptID}})
-	d.parked.Add(schema.ParkedRow{Owner: message.Owner, Effect: message.ID})
-}
-
-func (d messageDeletion) writes() []driver.Write {
-	return []driver.Write{d.cleared.Write, d.marks.Write, d.effects.Write, d.receipts.Write, d.parked.Write}
+// Writes returns them for the driver.
+func (d Deletion) Writes() []driver.Write {
+	return []driver.Write{d.effects.Write, d.receipts.Write, d.parked.Write}
 }

@@ -1,7 +1,9 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
+	"iter"
 	"maps"
 	"slices"
 	"sync"
@@ -13,52 +15,60 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var (
-	marksAfterKind       = table.NewQuery(schema.MarkTable, "", "kind")
-	relayLeasesAfterKind = table.NewQuery(schema.RelayLeaseTable, "", "kind", table.Show("owner_key kind at"))
-	relayTimesOf         = table.NewQuery(schema.RelayLeaseTable, "kind", "", table.Show("owner_key kind at"))
-)
+var dueAfterKind = table.NewQuery(schema.OwnerTable, "", "due_kind", table.Show(dueColumns))
 
 const (
-	kindScanReads = 16                     // of one scan, at most
-	kindScanPause = 100 * time.Millisecond // after a scan that has not covered all kinds
+	beforeAllKinds = " "                    // as they are stored; "" would be no value
+	kindScanReads  = 16                     // of one scan, at most
+	kindScanPause  = 100 * time.Millisecond // after a scan that has not covered all kinds
 )
 
 // A scanSize limits a scan.
 type scanSize struct {
 	kinds int // that it looks behind, about
-	rows  int // that a read after the first one takes from each table; with more, small kinds need fewer reads
+	rows  int // that a read after the first one takes; with more, small kinds need fewer reads
 }
 
 var thoroughScan = scanSize{kinds: relay.MaxKinds, rows: 64}
 
-// A kindScanner finds the kinds that have marks or leases with a skip scan: it asks the indexes for the first row after
+// A kindScanner finds the kinds of the due owners with a skip scan: it asks the index for the first row after
 // each kind. It remembers the kinds, so that one read confirms many. If there are more than a scan may cover, each
 // one goes on where the last one has ended. It is safe for concurrent use.
 type kindScanner struct {
 	mu    sync.Mutex
-	after string   // the next scan covers the kinds after this one, and ""
-	known []string // in order, without ""; each had rows when a scan last covered it
+	after string   // the next scan covers the kinds after this one; "" comes before all
+	known []string // as they are stored, in order; each had rows when a scan last covered it
 }
 
-// scan returns the earliest time of each kind that it has found, and whether these are all kinds.
+// scan returns when each kind that it has found is due, and whether these are all kinds.
 func (s *kindScanner) scan(ctx context.Context, db driver.Reader, size scanSize) (earliest map[string]time.Time, isComplete bool, err error) {
 	pending, end := s.nextKinds(size.kinds)
 	after := pending[0]
-	earliest = map[string]time.Time{}
+	found := map[string]schema.QueueEntry{} // the first of each stored kind
 	skipped := map[string]bool{}
 	var rest []string // that were found and not looked behind, in order; no kind before the first one is missing
 	for n := 0; n < kindScanReads && len(pending) > 0 && len(skipped) <= size.kinds; n++ {
-		if err := readNextKinds(ctx, db, pending, max(size.rows/len(pending), 1), n == 0, earliest); err != nil {
+		limit := max(size.rows/len(pending), 1)
+		if n == 0 {
+			limit = 1
+		}
+		if err := readNextKinds(ctx, db, pending, limit, found); err != nil {
 			return nil, false, err
 		}
 		for _, kind := range pending {
 			skipped[kind] = true
 		}
-		rest = slices.DeleteFunc(slices.Sorted(maps.Keys(earliest)), func(kind string) bool { return kind == "" || skipped[kind] })
+		rest = slices.DeleteFunc(slices.Sorted(maps.Keys(found)), func(kind string) bool { return skipped[kind] })
 		pending = slices.DeleteFunc(slices.Clone(rest), func(kind string) bool { return end != "" && kind >= end })
 	}
-	s.save(after, rest, earliest)
+	s.save(after, rest, maps.Keys(found))
+	earliest = make(map[string]time.Time, len(found))
+	for _, first := range found {
+		earliest[first.Kind()] = time.Time{}
+		if !first.IsDue(time.Time{}) {
+			earliest[first.Kind()] = first.Lease.At
+		}
+	}
 	return earliest, after == "" && len(rest) == 0, nil
 }
 
@@ -79,7 +89,7 @@ func (s *kindScanner) nextKinds(n int) (kinds []string, end string) {
 }
 
 // save replaces the known kinds that a scan has covered, and decides where the next one begins.
-func (s *kindScanner) save(after string, rest []string, earliest map[string]time.Time) {
+func (s *kindScanner) save(after string, rest []string, found iter.Seq[string]) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.after = ""
@@ -87,41 +97,23 @@ func (s *kindScanner) save(after string, rest []string, earliest map[string]time
 		s.after = rest[0]
 	}
 	known := slices.DeleteFunc(s.known, func(kind string) bool { return kind > after && (s.after == "" || kind < s.after) })
-	known = slices.AppendSeq(known, maps.Keys(earliest))
+	known = slices.AppendSeq(known, found)
 	slices.Sort(known)
-	s.known = slices.DeleteFunc(slices.Compact(known), func(kind string) bool { return kind == "" })
+	s.known = slices.Compact(known)
 }
 
-// readNextKinds adds what follows each of the kinds to earliest. A scan's first read also looks at the kind "", which follows none.
-func readNextKinds(ctx context.Context, db driver.Reader, kinds []string, limit int, isFirst bool, earliest map[string]time.Time) error {
-	marks := []*table.Read[schema.MarkRow]{table.Find(marksAfterKind), table.Find(marksOf)}
-	leases := []*table.Read[schema.RelayLeaseRow]{table.Find(relayLeasesAfterKind), table.Find(relayTimesOf)}
+// readNextKinds adds what follows each of some stored kinds to found.
+func readNextKinds(ctx context.Context, db driver.Reader, kinds []string, limit int, found map[string]schema.QueueEntry) error {
+	read := table.Find(dueAfterKind)
+	read.Limit = limit
 	for _, kind := range kinds {
-		marks[0].Add(schema.MarkRow{Kind: kind})
-		leases[0].Add(leaseOfKind(kind))
+		read.Add(schema.OwnerRow{QueueEntry: schema.QueueEntry{DueKind: cmp.Or(kind, beforeAllKinds)}})
 	}
-	if isFirst {
-		limit = 1
-		marks[1].Add(schema.MarkRow{})
-		leases[1].Add(leaseOfKind(""))
-	}
-	reads := []*driver.Read{&marks[0].Read, &marks[1].Read, &leases[0].Read, &leases[1].Read}
-	for _, read := range reads {
-		read.Limit = limit
-	}
-	if err := db.Read(ctx, reads...); err != nil {
-		return err
-	}
-	note := func(kind string, at time.Time) {
-		if known, isKnown := earliest[kind]; !isKnown || at.Before(known) {
-			earliest[kind] = at
+	err := db.Read(ctx, &read.Read)
+	for row := range read.Each {
+		if first, isKnown := found[row.DueKind]; !isKnown || row.Lease.At.Before(first.Lease.At) {
+			found[row.DueKind] = row.QueueEntry
 		}
 	}
-	for _, row := range append(marks[0].Rows(), marks[1].Rows()...) {
-		note(row.Kind, dueTime(row))
-	}
-	for _, row := range append(leases[0].Rows(), leases[1].Rows()...) {
-		note(row.Kind, row.At)
-	}
-	return nil
+	return err
 }

@@ -16,11 +16,13 @@ type effectLabels map[inspect.LabelledKey]datasubject.Label
 
 // readWithLabels reads effects, and then their labels. A server that answers several reads in one round trip is also asked whether any
 // effect has a label, which saves the second one.
-func (c *effectClaim) readWithLabels(ctx context.Context, tx driver.Tx, queued *table.Read[schema.EffectRow]) ([]schema.EffectRow, effectLabels, error) {
+func readWithLabels(
+	ctx context.Context, tx driver.Tx, queued *table.Read[schema.EffectRow], owners []schema.OwnerRow,
+) ([]schema.EffectRow, effectLabels, error) {
 	anyLabel := table.Find(schema.LabelsOfKind)
 	anyLabel.Limit = 1
 	_, asksFirst := tx.(contended.Tx)
-	if asksFirst && queued.LookUps.Len() > 0 {
+	if asksFirst {
 		anyLabel.Add(schema.LabelRow{LabelledKey: inspect.LabelledKey{Kind: inspect.LabelledMessage}})
 	}
 	if err := tx.Read(ctx, &queued.Read, &anyLabel.Read); err != nil {
@@ -32,7 +34,10 @@ func (c *effectClaim) readWithLabels(ctx context.Context, tx driver.Tx, queued *
 	}
 	labels := table.Find(schema.LabelByKey)
 	for _, row := range rows {
-		labels.Add(schema.LabelRow{LabelledKey: schema.MessageLabelKey(c.owners[row.Owner].ID, row)})
+		for owners[0].Key != row.Owner { // both are in the order of the look-ups
+			owners = owners[1:]
+		}
+		labels.Add(schema.LabelRow{LabelledKey: schema.MessageLabelKey(owners[0].ID, row)})
 	}
 	err := tx.Read(ctx, &labels.Read)
 	return rows, schema.LabelsByKey(labels), err

@@ -6,12 +6,13 @@ import (
 	"encoding/hex"
 	"fmt"
 	"math"
-	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -26,57 +27,70 @@ var (
 
 // RetryParked implements [relay.Operations].
 func (r *Relays) RetryParked(ctx context.Context, req relay.ResolveParked) (relay.Settled, error) {
-	if err := r.check(ctx, req.Check()); err != nil {
-		return relay.Settled{}, err
-	}
-	return r.execute(ctx, &relayRequest{op: "retry parked", owner: req.Owner, resolve: &req})
+	return r.resolve(ctx, req, "retry")
 }
 
 // SkipParked implements [relay.Operations].
 func (r *Relays) SkipParked(ctx context.Context, req relay.ResolveParked) (relay.Settled, error) {
+	return r.resolve(ctx, req, "skip")
+}
+
+func (r *Relays) resolve(ctx context.Context, req relay.ResolveParked, action string) (relay.Settled, error) {
 	if err := r.check(ctx, req.Check()); err != nil {
 		return relay.Settled{}, err
 	}
-	return r.execute(ctx, &relayRequest{op: "skip parked", owner: req.Owner, resolve: &req, skip: true})
+	var refusal error
+	err := r.change(ctx, action+" parked", func(ctx context.Context, tx driver.Tx) (err error) {
+		refusal, err = resolveParked(ctx, tx, req, action)
+		return err
+	})
+	if err = cmp.Or(err, refusal); err != nil {
+		return relay.Settled{}, err
+	}
+	r.changed(ownerrows.EffectsNotice)
+	return relay.Settled{Settlement: r.settlement}, nil
 }
 
-func (d *relayDecisions) resolve(r *relayRequest, receipts []*ownerrows.Request) {
-	s := &d.Owners[r.owner].Slice
-	key := d.Owners[r.owner].Key
-	at := slices.IndexFunc(d.parked, func(p schema.ParkedRow) bool {
-		return p.Owner == key && p.Effect == r.resolve.EffectID && p.ResolvedAt.IsZero()
-	})
-	e, isPending := pendingEffect(s, r.resolve.EffectID)
-	if s.Head == nil || at < 0 || !isPending {
-		r.Err = &relay.NotParkedError{Owner: r.owner, EffectID: r.resolve.EffectID}
-		return
+// resolveParked is the body of the transaction.
+func resolveParked(ctx context.Context, tx driver.Tx, req relay.ResolveParked, action string) (refusal, err error) {
+	notParked := &relay.NotParkedError{Owner: req.Owner, EffectID: req.EffectID}
+	locked := table.Find(schema.LockOwner, schema.OwnerRow{ID: req.Owner})
+	locked.Eager = true
+	if err := tx.Read(ctx, &locked.Read); err != nil || locked.Found.Len() == 0 {
+		return notParked, err
 	}
-	for _, receipt := range receipts { // to skip it
-		receipt.Decide(s)
-		r.Err = receipt.Err
-		if r.Err != nil {
-			return
-		}
+	owner := locked.Row(0)
+	effects := table.Find(effectStates, effectOf(owner.Key, req.EffectID))
+	reasons := table.Find(parkedByID, schema.ParkedRow{Owner: owner.Key, Effect: req.EffectID})
+	taken := table.Find(receiptIDs, schema.ReceiptRow{Owner: owner.Key, Receipt: durable.Receipt{ID: req.EffectID}})
+	if err := tx.Read(ctx, &effects.Read, &reasons.Read, &taken.Read); err != nil {
+		return nil, err
 	}
-	r.HasWrites = true
-	p := &d.parked[at]
-	p.Operator = r.resolve.Operator
-	p.Reason = r.resolve.Reason
-	p.ResolvedAt = d.now
-	d.resolved.Add(*p)
-	subject := countersign.NewSubject(countersign.EffectSubject, r.owner, e.ID)
-	if r.skip {
-		d.acts = append(d.acts, acts.Record(d.now, p.Operator, p.Reason, "skip", subject))
-		return
+	if effects.Found.Len() == 0 || effects.Row(0).Phase != schema.EffectParked || reasons.Found.Len() == 0 {
+		return notParked, nil
 	}
-	d.acts = append(d.acts, acts.Record(d.now, p.Operator, p.Reason, "retry", subject))
-	d.writes.left = append(d.writes.left, schema.EffectRow{Owner: key, Effect: e, Phase: schema.EffectQueued})
-	delete(d.runs, key)
-	if d.leases[key] == nil {
-		d.leases[key] = &schema.RelayLeaseRow{Owner: key}
+	now, err := tx.Now(ctx)
+	if err != nil {
+		return nil, err
 	}
-	d.leases[key].OwnerLease = d.leases[key].Retry(e)
-	d.touched[key] = true
+	e, before := effects.Row(0).Effect, EntriesOf(owner)
+	w := newEffectWrites(eventrules.Microseconds(now))
+	switch {
+	case action == "retry":
+		w.queue(&owner, e)
+		owner.Lease = owner.Lease.Retry(e)
+	case taken.Found.Len() > 0 && !owner.IsReserved():
+		return &durable.IdentityConflictError{Kind: durable.ReceiptIdentity, Owner: owner.ID, ID: e.ID}, nil
+	default:
+		w.end(&owner, e, relay.Result{Outcome: durable.Rejected})
+	}
+	reason := reasons.Row(0)
+	reason.Operator, reason.Reason, reason.ResolvedAt = req.Operator, req.Reason, w.now
+	act := acts.Record(w.now, req.Operator, req.Reason, action, countersign.NewSubject(countersign.EffectSubject, owner.ID, e.ID))
+	if err := w.write(ctx, tx, table.Put(schema.ParkedTable, reason).Write, act); err != nil {
+		return nil, err
+	}
+	return nil, Route(ctx, tx, []schema.OwnerRow{owner}, before, w.now)
 }
 
 // ListParked implements [relay.Operations].
@@ -112,9 +126,9 @@ func (r *Relays) ListParked(ctx context.Context, req relay.ListParked) (relay.Pa
 		if err := r.db.Read(ctx, &owners.Read, &effects.Read); err != nil {
 			return relay.Page{}, err
 		}
-		names := map[int64]string{}
+		byKey := map[int64]schema.OwnerRow{}
 		for row := range owners.Each {
-			names[row.Key] = row.ID
+			byKey[row.Key] = row
 		}
 		found := map[schema.ParkedRow]schema.EffectRow{}
 		for row := range effects.Each {
@@ -128,7 +142,10 @@ func (r *Relays) ListParked(ctx context.Context, req relay.ListParked) (relay.Pa
 			}
 			after = row
 			if e.Phase == schema.EffectParked { // else somebody has recorded a receipt for it
-				page.Parked = append(page.Parked, relay.Parked{Owner: names[row.Owner], Effect: e.Effect, ParkedAt: row.ParkedAt, Error: row.Error, Origin: e.Origin, Operator: row.Operator, Reason: row.Reason})
+				page.Parked = append(page.Parked, relay.Parked{
+					Owner: byKey[row.Owner].ID, Effect: e.Effect, ParkedAt: row.ParkedAt, Error: row.Error, Origin: e.Origin,
+					HoldsKey: byKey[row.Owner].HeldAt == e.AcceptedAt, Operator: row.Operator, Reason: row.Reason,
+				})
 			}
 		}
 		if len(rows) < read.Limit {

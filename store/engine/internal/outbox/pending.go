@@ -13,7 +13,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// Marks and leases lead only to the first effect of each owner. This file counts the others too. It reads only the index of pending
+// Queue entries lead only to the first effect of each owner. This file counts the others too. It reads only the index of pending
 // effects, which a published one has left.
 const (
 	maxPending    = 10_000 // effects that one count reads, of all kinds together
@@ -58,6 +58,9 @@ func (k kindBacklogs) countOfOwners(ctx context.Context, db driver.Reader, _ tim
 	for kind, b := range k {
 		counts[kind] = b.dueTimers
 		maps.Copy(owners, b.owners)
+		for _, owner := range b.heldOwners {
+			owners[owner] = true
+		}
 	}
 	var cursors []schema.EffectRow
 	for _, owner := range slices.Sorted(maps.Keys(owners)) {

@@ -3,75 +3,86 @@ package outbox
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A relay for some kinds finds an owner only by a mark or a lease of one of these kinds. So one of
-// them must have the kind of the owner's first queued effect. Relays see to that when they settle.
-// This file does so when somebody else has recorded the receipt.
-
-// RouteOwners lets the relay for each owner's first queued effect find the owner. The transaction
-// must have locked the owners.
-func RouteOwners(ctx context.Context, tx driver.Tx, owners []int64) error {
+// Route stores the queue entries of locked owners whose first queued effect may have changed. It writes only those
+// that differ from the stored ones, which before has by the owners' keys.
+func Route(ctx context.Context, tx driver.Tx, owners []schema.OwnerRow, before map[int64]schema.QueueEntry, now time.Time) error {
 	if len(owners) == 0 {
 		return nil
 	}
-	owners = slices.Compact(slices.Sorted(slices.Values(owners)))
-	first := FindFirstQueued(owners)
-	known := table.Find(relayLeaseOf)
-	for _, owner := range owners {
-		known.Add(schema.RelayLeaseRow{Owner: owner})
-	}
-	if err := tx.Read(ctx, &first.Read, &known.Read); err != nil {
+	first, err := ReadFirstQueued(ctx, tx, owners)
+	if err != nil {
 		return err
 	}
-	leaseOf := map[int64]schema.RelayLeaseRow{}
-	for lease := range known.Each {
-		leaseOf[lease.Owner] = lease
-	}
-	marks := table.Put(schema.MarkTable)
-	leases := table.Put(schema.RelayLeaseTable)
-	for effect := range first.Each {
-		switch lease := leaseOf[effect.Owner]; {
-		case lease.At.IsZero():
-			// With the time of the commit, a repetition writes the same mark.
-			marks.Add(ownerrows.MarkOf(effect))
-		case lease.Kind != effect.Kind:
-			lease.Kind = effect.Kind
-			leases.Add(lease)
+	entries := table.Update(schema.OwnerTable, ownerrows.SetQueueEntry)
+	for i := range owners {
+		owner := &owners[i]
+		if owner.Route(first[owner.Key].Effect, now) {
+			tx.Notify(ownerrows.EffectsNotice)
+		}
+		if owner.QueueEntry != before[owner.Key] {
+			entries.Add(*owner)
 		}
 	}
-	if marks.Rows.Len()+leases.Rows.Len() > 0 {
-		tx.Notify(ownerrows.EffectsNotice)
-	}
-	return tx.Write(ctx, marks.Write, leases.Write)
+	return tx.Write(ctx, entries.Write)
 }
 
-// FindFirstQueued returns the read for the first queued effect of each owner.
-func FindFirstQueued(owners []int64) *table.Read[schema.EffectRow] {
-	first := table.Find(firstQueued)
-	first.Limit = 1
+// EntriesOf returns the queue entries of owners as they are now, for [Route].
+func EntriesOf(owners ...schema.OwnerRow) map[int64]schema.QueueEntry {
+	entries := make(map[int64]schema.QueueEntry, len(owners))
 	for _, owner := range owners {
-		first.Add(schema.EffectRow{Owner: owner, Phase: schema.EffectQueued})
+		entries[owner.Key] = owner.QueueEntry
 	}
-	return first
+	return entries
+}
+
+// ReadFirstQueued returns the first queued effect of each owner that has one, by the owner's key.
+func ReadFirstQueued(ctx context.Context, db driver.Reader, owners []schema.OwnerRow) (map[int64]schema.EffectRow, error) {
+	if len(owners) == 0 {
+		return nil, nil
+	}
+	read := table.Find(queuedStates)
+	read.Limit = 1
+	for _, owner := range owners {
+		read.Add(schema.EffectRow{Owner: owner.Key, Phase: schema.EffectQueued})
+	}
+	err := db.Read(ctx, &read.Read)
+	first := make(map[int64]schema.EffectRow, read.Found.Len())
+	for row := range read.Each {
+		first[row.Owner] = row
+	}
+	return first, err
 }
 
 // RouteAfterReceipts routes the owners for whose earlier effects the batch has written receipts.
-func RouteAfterReceipts(ctx context.Context, tx driver.Tx, b *ownerrows.Batch) error {
-	var owners []int64
+func RouteAfterReceipts(ctx context.Context, tx driver.Tx, b *ownerrows.Batch, now time.Time) error {
+	var before map[int64]schema.QueueEntry
 	for _, r := range b.Requests {
+		o := b.Owners[r.Touch.Owner]
 		for _, receipt := range r.Plan.Receipts {
-			isNew := slices.ContainsFunc(r.Plan.Effects, func(e durable.Effect) bool { return e.ID == receipt.EffectID })
-			if r.Writes() && !isNew {
-				owners = append(owners, b.Owners[r.Touch.Owner].Key)
+			if !r.Writes() || slices.ContainsFunc(r.Plan.Effects, func(e durable.Effect) bool { return e.ID == receipt.EffectID }) {
+				continue
 			}
+			if _, isKnown := before[o.Key]; !isKnown {
+				txn.Put(&before, o.Key, o.QueueEntry)
+			}
+			o.Release(o.Slice.Effects[receipt.EffectID])
 		}
 	}
-	return RouteOwners(ctx, tx, owners)
+	var owners []schema.OwnerRow
+	for _, o := range b.Order {
+		if _, hasReceipts := before[o.Key]; hasReceipts {
+			owners = append(owners, o.OwnerRow)
+		}
+	}
+	return Route(ctx, tx, owners, before, now)
 }

@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
-	ownerrules "github.com/countersign/countersign/durable/rules"
-	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/isolation"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
@@ -28,15 +26,22 @@ type choice struct {
 
 // chooseEffects decides what a relay gets of an owner that no relay holds. queued are the owner's first queued effects.
 // isCut says that the read has ended early, so that there may be more.
-func chooseEffects(lease relayrules.OwnerLease, queued []schema.EffectRow, isCut bool, req relay.ClaimEffects, now time.Time) choice {
-	c := choice{lease: lease}
+func chooseEffects(owner schema.OwnerRow, queued []schema.EffectRow, isCut bool, req relay.ClaimEffects, now time.Time) choice {
+	c := choice{lease: owner.Lease}
+	if held := slices.IndexFunc(queued, func(row schema.EffectRow) bool { return owner.IsHeld(row.Effect) }); held >= 0 {
+		queued, isCut = queued[:held], false
+	}
 	if len(queued) > 0 {
 		c.lease = c.lease.Begin(queued[0].Effect)
+		req.AttemptLimit = attemptLimitOf(owner, c.lease, req.AttemptLimit)
 	}
 	if len(queued) > 0 && serves(req, c.lease.Kind) && c.lease.IsExhausted(req.AttemptLimit) {
 		c.parked = &queued[0]
 		c.reason = c.lease.Reason()
 		queued = queued[1:]
+		if owner.HasKey() && owner.HeldAt == 0 { // it will hold its key
+			queued, isCut = nil, false
+		}
 		if len(queued) > 0 {
 			c.lease = c.lease.Begin(queued[0].Effect)
 		}
@@ -62,9 +67,12 @@ func chooseEffects(lease relayrules.OwnerLease, queued []schema.EffectRow, isCut
 	return c
 }
 
-// messageAttemptLimit returns the attempt limit for a reserved owner. A message is never parked for failures of its publisher,
-// but it is if many attempts in a row were lost: then it probably kills its relays. lease is a result of Begin.
-func messageAttemptLimit(lease relayrules.OwnerLease, limit int) int {
+// attemptLimitOf returns the attempt limit for an owner. A message is never parked for failures of its publisher, but
+// it is if many attempts in a row were lost: then it probably kills its relays. lease is a result of Begin.
+func attemptLimitOf(owner schema.OwnerRow, lease relayrules.OwnerLease, limit int) int {
+	if !owner.IsReserved() {
+		return limit
+	}
 	notCounted := lease.Attempts - lease.LostAttempts()
 	return notCounted + min(max(limit, relay.DefaultAttemptLimit), math.MaxInt-notCounted)
 }
@@ -88,7 +96,7 @@ func serves(req relay.ClaimEffects, kind string) bool {
 
 // claimed returns the chosen effects as the relay gets them.
 func (c choice) claimed(storeID, owner string, labels effectLabels) relay.Claimed {
-	claimed := relay.Claimed{Lease: relay.Lease{Owner: owner, Epoch: c.lease.Epoch}}
+	claimed := relay.Claimed{Lease: relay.Lease{Owner: owner, Epoch: c.lease.Epoch}, Publications: make([]relay.Publication, 0, len(c.effects))}
 	for i, row := range c.effects {
 		p := relay.Publication{
 			ID:          relayrules.PublicationID(storeID, owner, row.ID),
@@ -108,26 +116,20 @@ func (c choice) claimed(storeID, owner string, labels effectLabels) relay.Claime
 	return claimed
 }
 
-// routeLease decides which relay can claim an owner after a settlement or a retry, and when. first is the owner's first
-// queued effect, or the zero value.
-func routeLease(lease relayrules.OwnerLease, first durable.Effect, now time.Time) (next relayrules.OwnerLease, wakesRelays bool) {
-	switch {
-	case lease.Relay != "" && !lease.At.IsZero(): // it was renewed
-	case first.ID == "":
-		lease.At = time.Time{}
-	case lease.Kind != first.Kind || lease.At.IsZero():
-		lease.Kind = first.Kind
-		lease.At = later(lease.At, now)
-		return lease, true
+// entry returns the queue entry that the choice leaves.
+func (c choice) entry(heldAt uint64) schema.QueueEntry {
+	entry := schema.QueueEntry{Lease: c.lease, HeldAt: heldAt}
+	if !c.lease.At.IsZero() {
+		entry.DueKind = schema.DueKindOf(c.lease.Kind)
 	}
-	return lease, false
+	return entry
 }
 
 // decideDelay decides about an operator's request to end the delay of an effect. first is the id of the owner's first queued effect.
 //
 // That is usually the one that has failed. But a parked effect that was retried since comes before it, and after a receipt from
 // elsewhere the next effect inherits the delay. Both wait for nothing else, so their delay can be ended too.
-func decideDelay(e schema.EffectRow, first string, lease schema.RelayLeaseRow, now time.Time) inspect.DelayResult {
+func decideDelay(e schema.EffectRow, first string, entry schema.QueueEntry, now time.Time) inspect.DelayResult {
 	var outcome inspect.DelayOutcome
 	switch {
 	case e.Phase == schema.EffectParked:
@@ -136,11 +138,13 @@ func decideDelay(e schema.EffectRow, first string, lease schema.RelayLeaseRow, n
 		outcome = inspect.EffectIsTimer
 	case e.Phase != schema.EffectQueued && e.Phase != schema.EffectDelayed:
 		outcome = inspect.EffectHasEnded
-	case lease.Relay != "" && lease.At.After(now):
+	case entry.IsHeld(e.Effect):
+		outcome = inspect.EffectIsHeld
+	case entry.IsLeased(now):
 		outcome = inspect.EffectIsLeased
-	case !lease.IsDelayed(now):
+	case !entry.IsDelayed(now):
 		outcome = inspect.EffectIsDue
-	case first != "" && e.ID != first && e.ID != lease.EffectID:
+	case first != "" && e.ID != first && e.ID != entry.Lease.EffectID:
 		return inspect.DelayResult{Outcome: inspect.EffectIsBehind, First: first}
 	default:
 		outcome = inspect.DelayEnded
@@ -153,12 +157,6 @@ func later(a, b time.Time) time.Time {
 		return a
 	}
 	return b
-}
-
-// pendingEffect returns an effect, and whether it exists and has no receipt. Only then can it be parked, retried or skipped.
-func pendingEffect(s *ownerrules.Slice, id string) (e durable.Effect, isPending bool) {
-	e, known := s.Effects[id]
-	return e, known && s.ReceiptOf[id] == ""
 }
 
 // keepOperator returns the row of a newly parked effect, with the operator who has retried it before.

@@ -4,12 +4,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/countersign/countersign/durable"
-	ownerrules "github.com/countersign/countersign/durable/rules"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/stretchr/testify/assert"
 )
 
 var noon = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
@@ -40,6 +40,8 @@ func TestChooseEffects(t *testing.T) {
 		lease  relayrules.OwnerLease
 		queued []schema.EffectRow
 		isCut  bool
+		key    string
+		heldAt uint64
 		want   outcome
 	}{
 		{
@@ -76,6 +78,15 @@ func TestChooseEffects(t *testing.T) {
 			want: outcome{parked: "a", reason: "bounced", kind: "mail", attempts: 3, at: noon, wakesRelays: true},
 		},
 		{
+			name: "a message that keeps killing its relays holds its key", key: "k", queued: queueOf("mail", "mail"), isCut: true,
+			lease: relayrules.OwnerLease{EffectID: "a", Attempts: relay.DefaultAttemptLimit},
+			want:  outcome{parked: "a", reason: relayrules.OwnerLease{}.Reason(), kind: "mail", attempts: relay.DefaultAttemptLimit},
+		},
+		{
+			name: "only messages before the parked one pass it", key: "k", heldAt: 1, queued: queueOf("mail", "mail"),
+			want: outcome{effects: "a", kind: "mail", relay: "r", attempts: 1, at: leaseEnd},
+		},
+		{
 			name: "a relay parks only its own kinds", lease: exhausted, queued: queueOf("sms"),
 			want: outcome{kind: "sms", attempts: 3, at: noon, wakesRelays: true},
 		},
@@ -85,7 +96,12 @@ func TestChooseEffects(t *testing.T) {
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			c := chooseEffects(tc.lease, tc.queued, tc.isCut, req, noon)
+			var owner schema.OwnerRow
+			if tc.key != "" {
+				owner = schema.NewReservedOwner(1, relay.OwnerOfKey(tc.key))
+			}
+			owner.QueueEntry = schema.QueueEntry{Lease: tc.lease, HeldAt: tc.heldAt}
+			c := chooseEffects(owner, tc.queued, tc.isCut, req, noon)
 			got := outcome{reason: c.reason, kind: c.lease.Kind, relay: c.lease.Relay, attempts: c.lease.Attempts, at: c.lease.At, wakesRelays: c.wakesRelays}
 			for _, e := range c.effects {
 				got.effects += e.ID
@@ -100,7 +116,7 @@ func TestChooseEffects(t *testing.T) {
 
 func TestRelayWithoutKindsGetsAllKinds(t *testing.T) {
 	queued := queueOf("mail", "sms")
-	assert.Equal(t, queued, chooseEffects(relayrules.OwnerLease{}, queued, false, relay.ClaimEffects{Relay: "r"}, noon).effects)
+	assert.Equal(t, queued, chooseEffects(schema.OwnerRow{}, queued, false, relay.ClaimEffects{Relay: "r"}, noon).effects)
 }
 
 func TestOnlyTheFirstPublicationHasEarlierAttempts(t *testing.T) {
@@ -113,39 +129,31 @@ func TestOnlyTheFirstPublicationHasEarlierAttempts(t *testing.T) {
 	}}, c.claimed("s", "o", effectLabels{}))
 }
 
-func TestRouteLease(t *testing.T) {
+func TestRoute(t *testing.T) {
 	type lease = relayrules.OwnerLease
-	mail := durable.Effect{ID: "a", Kind: "mail"}
-	soon := noon.Add(time.Minute)
+	type entry = schema.QueueEntry
+	first := durable.Effect{ID: "a", Kind: "mail", AcceptedAt: 2}
+	mail, sms := schema.DueKindOf("mail"), schema.DueKindOf("sms")
+	held := lease{Relay: "r", At: noon.Add(time.Minute)}
 	for _, tc := range []struct {
 		name        string
-		before      lease
+		before      entry
 		first       durable.Effect
-		want        lease
+		want        entry
 		wakesRelays bool
 	}{
-		{"a renewed lease stays", lease{Relay: "r", Kind: "sms", At: soon}, mail, lease{Relay: "r", Kind: "sms", At: soon}, false},
-		{"an owner without effects becomes idle", lease{Kind: "mail", At: noon}, durable.Effect{}, lease{Kind: "mail"}, false},
-		{"the same kind needs no other relay", lease{Kind: "mail", At: soon}, mail, lease{Kind: "mail", At: soon}, false},
-		{"another kind keeps the pause", lease{Kind: "sms", At: soon}, mail, lease{Kind: "mail", At: soon}, true},
-		{"an idle owner becomes due", lease{Relay: "r", Kind: "mail"}, mail, lease{Relay: "r", Kind: "mail", At: noon}, true},
+		{"an idle owner becomes due", entry{}, first, entry{DueKind: mail, Lease: lease{At: noon}}, true},
+		{"the same kind needs no other relay", entry{DueKind: mail, Lease: held}, first, entry{DueKind: mail, Lease: held}, false},
+		{"another kind keeps the lease", entry{DueKind: sms, Lease: held}, first, entry{DueKind: mail, Lease: held}, true},
+		{"a lease outlasts the last effect", entry{DueKind: mail, Lease: held}, durable.Effect{}, entry{Lease: held}, false},
+		{"a new effect waits for that lease", entry{Lease: held}, first, entry{DueKind: mail, Lease: held}, true},
+		{"a parked message holds later ones", entry{HeldAt: 1}, first, entry{HeldAt: 1}, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			got, wakesRelays := routeLease(tc.before, tc.first, noon)
+			got := tc.before
+			assert.Equal(t, tc.wakesRelays, got.Route(tc.first, noon))
 			assert.Equal(t, tc.want, got)
-			assert.Equal(t, tc.wakesRelays, wakesRelays)
 		})
-	}
-}
-
-func TestOnlyEffectsWithoutReceiptArePending(t *testing.T) {
-	s := &ownerrules.Slice{
-		Effects:   map[string]durable.Effect{"open": {ID: "open"}, "done": {ID: "done"}},
-		ReceiptOf: map[string]string{"done": "receipt"},
-	}
-	for id, want := range map[string]bool{"open": true, "done": false, "unknown": false} {
-		_, isPending := pendingEffect(s, id)
-		assert.Equal(t, want, isPending, id)
 	}
 }
 

@@ -2,124 +2,124 @@ package outbox
 
 import (
 	"context"
-	"slices"
 
 	"github.com/countersign/countersign/durable"
-	ownerrules "github.com/countersign/countersign/durable/rules"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
-	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A run is the beginning of an owner's queue, as a settlement has read it under the owner's lock.
+var runOf = table.With(queuedStates, table.Show("owner_key effect_id accepted_at kind phase"))
+
+// A settledOwner is an owner that a settlement has locked, and what it has read under that lock.
 //
-// The results of a settlement are nearly always the owner's first queued effects. So one range of the index has them,
-// which costs less than a look-up for each. The range is one row longer than the results, and so also tells which
+// The results of a settlement are nearly always the owner's first queued effects: its run. So one range of the index
+// has them, which costs less than a look-up for each. The range is longer than the results, and so also tells which
 // effect is next. That saves a second read after the receipts are written.
-type run struct {
-	effects []durable.Effect
-	isWhole bool // the owner has no other queued effects
+type settledOwner struct {
+	schema.OwnerRow
+	run      []schema.EffectRow // their phases follow the decisions
+	isWhole  bool               // the owner has no other queued effects
+	others   []schema.EffectRow // that requests name
+	takenIDs []string           // of receipts
+
+	isSettled bool
 }
 
-// firstPending returns the owner's first queued effect after the receipts in its slice, or the zero value if it has
-// none. isKnown is false if the run is too short to tell.
-func (r run) firstPending(s *ownerrules.Slice) (first durable.Effect, isKnown bool) {
-	for _, e := range r.effects {
-		if s.ReceiptOf[e.ID] == "" {
-			return e, true
-		}
-	}
-	return durable.Effect{}, r.isWhole
-}
-
-// touch returns the records that are looked up together with the owner's lock. A relay's receipt has the id of its effect.
-//
-// A queued effect has no receipt, so its id is taken only if a user has given it to the receipt of another effect. An
-// optimistic request does not look for that. Then the insert fails, and the driver repeats the transaction, which
-// looks.
-func (r *relayRequest) touch() ownerrules.Touch {
-	touch := ownerrules.Touch{Owner: r.owner, Effects: r.others(), Receipts: r.others()}
-	if !r.isOptimistic {
-		for _, res := range r.settle.Results {
-			touch.Receipts = append(touch.Receipts, res.EffectID)
-		}
-	}
-	return touch
-}
-
-// findRuns returns the read for the runs of the owners that have results. The owners must be locked.
-func findRuns(b *ownerrows.Batch, requests []*relayRequest) *table.Read[schema.EffectRow] {
-	read := table.Find(queuedEffects)
-	hasResults := make(map[string]bool, len(b.Order))
-	for _, r := range requests {
-		if n := len(r.settle.Results); n > 0 {
-			hasResults[r.owner] = true
-			read.Limit = max(read.Limit, n+1)
-		}
-	}
-	for _, o := range b.Order {
-		if hasResults[o.ID] && o.Slice.Head != nil && o.Closed != schema.OwnerErased {
-			read.Add(schema.EffectRow{Owner: o.Key, Phase: schema.EffectQueued})
-		}
-	}
-	return read
-}
-
-// takeRuns returns what findRuns has found, by the owners' keys, and puts it into the slices. It looks up the effects
-// of the results that are in no run, and their receipts.
-func takeRuns(ctx context.Context, tx driver.Tx, b *ownerrows.Batch, requests []*relayRequest, read *table.Read[schema.EffectRow]) (map[int64]run, error) {
-	runs := make(map[int64]run, len(b.Order))
-	for row := range read.Each {
-		found := runs[row.Owner]
-		found.effects = append(found.effects, row.Effect)
-		found.isWhole = len(found.effects) < read.Limit
-		runs[row.Owner] = found
-	}
-	for _, o := range b.Order {
-		for _, e := range runs[o.Key].effects {
-			txn.Put(&o.Slice.Effects, e.ID, e)
-		}
-	}
-	var rest []*ownerrows.Request
-	for _, r := range requests {
-		o := b.Owners[r.owner]
-		var missing []string
-		for _, res := range r.settle.Results {
-			if !slices.ContainsFunc(runs[o.Key].effects, func(e durable.Effect) bool { return e.ID == res.EffectID }) {
-				missing = append(missing, res.EffectID)
+// find returns an effect that a request names, or nil if it doesn't exist.
+func (o *settledOwner) find(id string) *schema.EffectRow {
+	for _, rows := range [][]schema.EffectRow{o.run, o.others} {
+		for i := range rows {
+			if rows[i].ID == id {
+				return &rows[i]
 			}
 		}
-		if len(missing) > 0 && o.Slice.Head != nil {
-			rest = append(rest, &ownerrows.Request{Touch: ownerrules.Touch{Owner: r.owner, Effects: missing, Receipts: missing}})
-		}
 	}
-	return runs, b.ReadMore(ctx, tx, rest)
+	return nil
 }
 
-// findFirstPending returns the first queued effect of each owner whose lease has changed, by the owner's key. The
-// receipts must be written. It reads only for the owners whose runs don't tell.
-func (d *relayDecisions) findFirstPending(ctx context.Context, tx driver.Tx) (map[int64]durable.Effect, error) {
-	first := make(map[int64]durable.Effect, len(d.touched))
-	read := table.Find(queuedEffects)
-	read.Limit = 1
-	for _, o := range d.Order {
-		if !d.touched[o.Key] {
+// firstQueued returns the zero value if no effect is left. isKnown is false if the run is too short to tell.
+func (o *settledOwner) firstQueued() (first durable.Effect, isKnown bool) {
+	for i := range o.run {
+		if o.run[i].Phase == schema.EffectQueued {
+			return o.run[i].Effect, true
+		}
+	}
+	return durable.Effect{}, o.isWhole
+}
+
+// inferRun fills in the run of a key that has only ever had one message, if that is still queued. It reports whether
+// it has. Most keys are like that, and their settlements read only the owner's row.
+func (o *settledOwner) inferRun() bool {
+	if !o.IsReserved() || o.Position != 1 || o.DueKind == "" || o.Lease.Relay == "" {
+		return false
+	}
+	only := durable.Effect{ID: o.Lease.EffectID, AcceptedAt: 1, Kind: o.Kind()}
+	o.run = []schema.EffectRow{{Owner: o.Key, Effect: only, Phase: schema.EffectQueued}}
+	o.isWhole = true
+	return true
+}
+
+// readRuns reads the effects that settlements name, and the receipts that have their ids.
+func readRuns(ctx context.Context, tx driver.Tx, owners map[int64]*settledOwner, all []*settlement) error {
+	runs := table.Find(runOf)
+	taken := table.Find(receiptIDs)
+	isAsked := make(map[int64]bool, len(owners))
+	for _, s := range all {
+		o := s.owner
+		if o == nil || o.inferRun() {
 			continue
 		}
-		if e, isKnown := d.runs[o.Key].firstPending(&o.Slice); isKnown {
-			first[o.Key] = e
-		} else {
-			read.Add(schema.EffectRow{Owner: o.Key, Phase: schema.EffectQueued})
+		if !isAsked[o.Key] {
+			isAsked[o.Key] = true
+			runs.Add(schema.EffectRow{Owner: o.Key, Phase: schema.EffectQueued})
 		}
+		runs.Limit = max(runs.Limit, len(s.request.Results)+2) // the effect that has failed, and the next one
+		for _, result := range s.request.Results {
+			if !s.isOptimistic && !o.IsReserved() {
+				taken.Add(schema.ReceiptRow{Owner: o.Key, Receipt: durable.Receipt{ID: result.EffectID}})
+			}
+		}
+		s.isOptimistic = false
 	}
-	if read.LookUps.Len() == 0 {
-		return first, nil
+	if len(isAsked) == 0 {
+		return nil
 	}
-	err := tx.Read(ctx, &read.Read)
-	for row := range read.Each {
-		first[row.Owner] = row.Effect
+	if err := tx.Read(ctx, &runs.Read, &taken.Read); err != nil {
+		return err
 	}
-	return first, err
+	for row := range runs.Each {
+		owners[row.Owner].run = append(owners[row.Owner].run, row)
+	}
+	for key := range isAsked {
+		owners[key].isWhole = len(owners[key].run) < runs.Limit
+	}
+	for row := range taken.Each {
+		owners[row.Owner].takenIDs = append(owners[row.Owner].takenIDs, row.ID)
+	}
+	return readOthers(ctx, tx, owners, all)
+}
+
+// readOthers looks up the effects that settlements name, and that are in no run.
+func readOthers(ctx context.Context, tx driver.Tx, owners map[int64]*settledOwner, all []*settlement) error {
+	others := table.Find(effectStates)
+	for _, s := range all {
+		ask := func(id string) {
+			if s.owner != nil && id != "" && s.owner.find(id) == nil {
+				others.Add(effectOf(s.owner.Key, id))
+			}
+		}
+		for _, result := range s.request.Results {
+			ask(result.EffectID)
+		}
+		ask(s.request.Failed + s.request.Interrupted)
+	}
+	if others.LookUps.Len() == 0 {
+		return nil
+	}
+	err := tx.Read(ctx, &others.Read)
+	for row := range others.Each {
+		owners[row.Owner].others = append(owners[row.Owner].others, row)
+	}
+	return err
 }

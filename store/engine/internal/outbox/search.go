@@ -7,37 +7,41 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/relay"
-	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
+// dueColumns tell when an owner is due, whether attempts of it were lost, and whether it is busy.
+const dueColumns = "owner_key position moved due_kind due_at epoch relay effect_id attempts last_error"
+
 var (
-	marksOf       = table.NewQuery(schema.MarkTable, "kind", "")
-	relayLeasesOf = table.NewQuery(schema.RelayLeaseTable, "kind", "", table.Show(dueLeaseColumns))
+	dueOfKind    = table.NewQuery(schema.OwnerTable, "due_kind", "due_at", table.Show(dueColumns))
+	firstDue     = table.With(schema.DueOwnersAfter, table.Show(dueColumns))
+	timersOfKind = table.NewQuery(schema.TimerTable, "kind", "at")
+	allTimers    = table.NewQuery(schema.TimerTable, "", "at")
 )
 
 // A dueSearch finds the owners that are due for a claim, without a transaction. What it reads follows the size of the claim, and
 // neither the length of the backlog nor the number of kinds.
 type dueSearch struct {
-	db       driver.Reader
-	scanner  *kindScanner
-	horizons *horizons
-	shortcut *shortcut // nil if it reads from the beginning
-	request  relay.ClaimEffects
-	limit    int // about so many marks, and as many leases, make a page
-	due      *dueOwners
+	db            driver.Reader
+	scanner       *kindScanner
+	shortcut      *shortcut // nil if it reads from the beginning
+	request       relay.ClaimEffects
+	limit         int // about so many owners make a page
+	due           *dueOwners
+	hasReadTimers bool
 }
 
 // findDue reads what is due for a claim, in pages of limit rows.
 func (r *Relays) findDue(ctx context.Context, req relay.ClaimEffects, limit int) (*dueOwners, error) {
-	s := dueSearch{db: r.db, scanner: &r.kinds, horizons: &r.horizons, request: req, limit: limit}
+	s := dueSearch{db: r.db, scanner: &r.kinds, request: req, limit: limit}
 	if r.shortcut.isOpen(ctx) {
 		s.shortcut = &r.shortcut
 	}
 	err := s.run(ctx)
-	if err == nil && s.shortcut != nil && len(s.due.all) == 0 && isLastLook(req) {
+	if err == nil && s.shortcut != nil && len(s.due.all)+len(s.due.timers) == 0 && isLastLook(req) {
 		s.shortcut = nil
 		err = s.run(ctx)
 	}
@@ -59,45 +63,47 @@ func isLastLook(req relay.ClaimEffects) bool {
 }
 
 func (s *dueSearch) run(ctx context.Context) error {
-	s.due = newDueOwners()
-	if len(s.request.Kinds) > 0 {
-		return s.readKinds(ctx, distinct(s.request.Kinds))
+	s.due = &dueOwners{next: time.Hour}
+	s.hasReadTimers = false
+	kinds := slices.Compact(slices.Sorted(slices.Values(s.request.Kinds)))
+	var err error
+	switch {
+	case len(kinds) > 0:
+	case s.shortcut != nil:
+		kinds, err = s.shortcut.findKinds(ctx, s.db, s.scanner)
+	default:
+		kinds, err = s.readFirstPage(ctx)
 	}
-	counts, err := s.read(ctx, nil, s.limit)
-	s.due.hasMore = counts.total >= s.limit
-	if err != nil || s.request.KindLimits == nil || !s.due.hasMore {
-		return err
+	if err == nil {
+		err = s.readKinds(ctx, kinds)
 	}
-	return s.readBehindBacklog(ctx)
+	if err == nil && !s.hasReadTimers { // no kind has room
+		_, err = s.read(ctx, nil, 0)
+	}
+	return err
 }
 
-// readBehindBacklog adds the owners of the kinds that the oldest rows hide.
-func (s *dueSearch) readBehindBacklog(ctx context.Context) error {
+// readFirstPage reads the beginning of the index, which is all of it unless there is a backlog. It returns the due
+// kinds that the page has not reached, or of which it has too little.
+func (s *dueSearch) readFirstPage(ctx context.Context) (hidden []string, err error) {
+	page := table.Find(firstDue, schema.BeforeDueOwners())
+	page.Limit = s.limit
+	counts, err := s.readPage(ctx, page, nil)
+	if err != nil || page.Found.Len() < page.Limit {
+		return nil, err
+	}
+	last := page.Row(page.Limit - 1)
+	isWhole := !last.IsDue(s.due.now) // the rest of its kind is not due either
+	hasEnough := counts[last.Kind()] > min(s.room(last.Kind()), s.request.Owners)
+	s.due.hasMore = !isWhole && s.room(last.Kind()) > 0
 	kinds, err := s.findKinds(ctx)
-	if err != nil {
-		return err
-	}
-	var hidden []string
-	hasBacklog := false // of a kind that has room
-	for _, kind := range kinds {
-		switch {
-		case s.room(kind) == 0:
-		case len(s.due.byKind[kind]) < s.limit/2:
-			hidden = append(hidden, kind)
-		default:
-			hasBacklog = true
-		}
-	}
-	err = s.readKinds(ctx, hidden)
-	s.due.hasMore = s.due.hasMore || hasBacklog
-	return err
+	return slices.DeleteFunc(kinds, func(kind string) bool {
+		return kind < last.Kind() || kind == last.Kind() && (isWhole || hasEnough)
+	}), err
 }
 
 // findKinds returns kinds that are due. If there are many, the next claims get the others.
 func (s *dueSearch) findKinds(ctx context.Context) ([]string, error) {
-	if s.shortcut != nil {
-		return s.shortcut.findKinds(ctx, s.db, s.scanner)
-	}
 	size := thoroughScan
 	if s.hasEnough() {
 		size = scanSize{kinds: min(s.limit/2, size.kinds), rows: 1}
@@ -123,7 +129,6 @@ func (s *dueSearch) findKinds(ctx context.Context) ([]string, error) {
 
 // readKinds adds owners of the kinds that have room. It takes them in groups, from a random one on, until the claim has enough.
 func (s *dueSearch) readKinds(ctx context.Context, kinds []string) error {
-	s.due.hasMore = false
 	kinds = slices.DeleteFunc(rotated(kinds), func(kind string) bool { return s.room(kind) == 0 })
 	for len(kinds) > 0 {
 		n := min(len(kinds), s.limit)
@@ -147,7 +152,7 @@ func (s *dueSearch) readGroup(ctx context.Context, kinds []string) error {
 		if err != nil {
 			return err
 		}
-		full := slices.DeleteFunc(slices.Clone(kinds), func(kind string) bool { return counts.byKind[kind] < share })
+		full := slices.DeleteFunc(slices.Clone(kinds), func(kind string) bool { return counts[kind] < share })
 		wanted := slices.DeleteFunc(slices.Clone(full), func(kind string) bool { return s.due.count(kind) >= s.room(kind) })
 		if len(wanted) == 0 || len(wanted) == len(kinds) || s.hasEnough() {
 			s.due.hasMore = s.due.hasMore || len(full) > 0
@@ -170,55 +175,49 @@ func (s *dueSearch) hasEnough() bool {
 	return total >= s.request.Owners
 }
 
-// read adds up to limit marks and as many leases of each kind, or without kinds the oldest ones.
-func (s *dueSearch) read(ctx context.Context, kinds []string, limit int) (dueCounts, error) {
-	read := s.horizons.read
-	if s.shortcut != nil {
-		read = s.shortcut.read
-	}
-	page, err := read(ctx, s.db, kinds, limit)
+// read adds up to limit owners of each kind, and returns how many of them are due.
+func (s *dueSearch) read(ctx context.Context, kinds []string, limit int) (counts map[string]int, err error) {
+	spans, err := s.shortcut.begin(ctx, s.db)
 	if err != nil {
-		return dueCounts{}, err
+		return nil, err
 	}
-	return s.due.addPage(page), nil
-}
-
-// A duePage is what one read has found. Some of its rows may not be due yet.
-type duePage struct {
-	marks  []schema.MarkRow
-	leases []schema.RelayLeaseRow
-	now    time.Time     // the store's
-	next   time.Duration // the read knows nothing about rows that are due later than this from now
-}
-
-// readDuePage reads the first rows of each kind, or without kinds the oldest rows. Unless until is zero, the page
-// can lack later marks.
-func readDuePage(ctx context.Context, db driver.Reader, kinds []string, limit int, until time.Time) (duePage, error) {
-	marks := table.Find(marksOf)
-	if !until.IsZero() {
-		marks = table.Find(marksOfAfter) // the hint applies to the column of a cursor
-	}
-	leases := table.Find(relayLeasesOf)
+	page := table.Find(dueOfKind)
+	page.Limit = limit
 	for _, kind := range kinds {
-		marks.Add(schema.MarkRow{Kind: kind, At: beforeAllTimes})
-		leases.Add(leaseOfKind(kind))
+		spans.add(dueRange{kind: kind}, &page.Read, func(after int64) { page.Add(schema.DueCursor(kind, time.UnixMicro(after))) })
 	}
-	if len(kinds) == 0 {
-		marks = table.Find(allMarks, schema.MarkRow{At: beforeAllTimes})
-		leases = table.Find(allRelayLeases, schema.RelayLeaseRow{OwnerLease: relayrules.OwnerLease{At: time.UnixMicro(beforeAllTimes)}})
-	}
-	if !until.IsZero() {
-		marks.Until = slices.Repeat([]int64{until.UnixMicro()}, marks.LookUps.Len())
-	}
-	marks.Limit = limit
-	leases.Limit = limit
-	if err := db.Read(ctx, &marks.Read, &leases.Read); err != nil {
-		return duePage{}, err
-	}
-	now, err := db.Now(ctx)
-	return duePage{marks: marks.Rows(), leases: leases.Rows(), now: now, next: time.Hour}, err
+	return s.readPage(ctx, page, spans)
 }
 
-func leaseOfKind(kind string) schema.RelayLeaseRow {
-	return schema.RelayLeaseRow{OwnerLease: relayrules.OwnerLease{Kind: kind}}
+// readPage carries out a read of owners. The first one of a search also looks at the first timers.
+func (s *dueSearch) readPage(ctx context.Context, page *table.Read[schema.OwnerRow], spans *spanPlan) (counts map[string]int, err error) {
+	timers := table.Find(timersOfKind)
+	isForAll := len(s.request.Kinds) == 0
+	if !s.hasReadTimers && isForAll {
+		timers = table.Find(allTimers)
+		spans.add(dueRange{isTimers: true, isAll: true}, &timers.Read, func(after int64) { timers.Add(schema.TimerRow{At: after}) })
+	}
+	for _, kind := range s.request.Kinds {
+		if !s.hasReadTimers {
+			spans.add(dueRange{isTimers: true, kind: kind}, &timers.Read, func(after int64) { timers.Add(schema.TimerRow{Kind: kind, At: after}) })
+		}
+	}
+	timers.Limit = 1
+	s.hasReadTimers = true
+	if err := s.db.Read(ctx, &page.Read, &timers.Read); err != nil {
+		return nil, err
+	}
+	if s.due.now, err = s.db.Now(ctx); err != nil {
+		return nil, err
+	}
+	for timer := range timers.Each {
+		if wait := time.UnixMicro(timer.At).Sub(s.due.now); wait > 0 {
+			s.due.next = min(s.due.next, wait)
+		} else {
+			s.due.timers = append(s.due.timers, timer)
+		}
+	}
+	owners := page.Rows()
+	s.due.next = min(s.due.next, spans.end(owners, timers.Rows()))
+	return s.due.add(owners), nil
 }

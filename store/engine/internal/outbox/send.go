@@ -23,6 +23,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
+var queueKey = table.Setting(&schema.OwnerTable.Table, "position due_kind due_at")
+
 // sendRepeats is how often a commit is repeated whose outcome is unknown.
 const sendRepeats = 5
 
@@ -137,8 +139,7 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 	}
 	created := table.Insert(schema.OwnerTable)
 	advanced := table.Update(schema.OwnerTable, ownerrows.AdvanceOwner)
-	snapshots := table.Put(schema.SnapshotTable)
-	marks := table.Put(schema.MarkTable)
+	queued := table.Update(schema.OwnerTable, queueKey)
 	outbox := table.Insert(schema.OutboxTable)
 	var labels schema.LabelRows
 	for _, o := range s.owners {
@@ -159,19 +160,23 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 			labels.AddMessage(o.id, row, s.label)
 		}
 		owner.Position += uint64(len(added))
-		if exists {
-			advanced.Add(owner)
-		} else {
+		becomesDue := owner.DueKind == "" && owner.Route(added[0].Effect, now)
+		switch {
+		case !exists:
 			created.Add(owner)
+		case becomesDue:
+			queued.Add(owner)
+		default:
+			advanced.Add(owner)
 		}
-		snapshots.Add(emptySnapshot(owner, now))
-		marks.Add(ownerrows.MarkOf(added[0]))
 	}
 	if outbox.Rows.Len() == 0 {
 		return nil
 	}
-	tx.Notify(ownerrows.EffectsNotice)
-	return tx.Write(ctx, created.Write, advanced.Write, snapshots.Write, outbox.Write, marks.Write, labels.Put())
+	if created.Rows.Len()+queued.Rows.Len() > 0 { // relays know the other keys already
+		tx.Notify(ownerrows.EffectsNotice)
+	}
+	return tx.Write(ctx, created.Write, queued.Write, advanced.Write, outbox.Write, labels.Put())
 }
 
 // lockOwners returns the owners that exist, by id. It reads nothing if all are new.
@@ -245,10 +250,4 @@ func decideSend(owner schema.OwnerRow, messages []outgoing, stored map[schema.Ef
 		}
 	}
 	return added, nil
-}
-
-// emptySnapshot lets a reserved owner pass for an ordinary one in every release.
-func emptySnapshot(owner schema.OwnerRow, now time.Time) schema.RecordRow {
-	payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte{}}
-	return schema.RecordRow{Owner: owner.Key, Record: durable.Record{Position: owner.Position, Payload: payload}, CommittedAt: now}
 }

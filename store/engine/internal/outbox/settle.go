@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
-	ownerrules "github.com/countersign/countersign/durable/rules"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -20,7 +20,12 @@ import (
 	"github.com/countersign/countersign/store/internal/group"
 )
 
-var queuedEffects = table.NewQuery(schema.OutboxTable, "owner_key phase", "", table.Show("owner_key effect_id accepted_at kind"))
+var (
+	// These are not [schema.LockOwner], whose rows would be cached. Millions of reserved owners would push out all others.
+	lockToSettle       = table.With(schema.LockOwner)
+	lockToSettleIfFree = table.With(lockToSettle, table.SkipLocked)
+	receiptIDs         = table.With(schema.ReceiptByID, table.Show("owner_key receipt_id"))
+)
 
 // SettleEffects implements [relay.Store].
 func (r *Relays) SettleEffects(ctx context.Context, req relay.SettleEffects) (relay.Settled, error) {
@@ -28,254 +33,218 @@ func (r *Relays) SettleEffects(ctx context.Context, req relay.SettleEffects) (re
 		return relay.Settled{}, err
 	}
 	req.Results = slices.Clone(req.Results)
-	request := &relayRequest{op: "settle", owner: req.Owner, settle: req, isOptimistic: r.batcher.IsRemote()}
-	settled, err := r.execute(ctx, request)
-	_, isLost := errors.AsType[*relay.LeaseLostError](err)
-	switch {
-	case err == nil && req.Renew > 0:
-		r.isolation.renew(req.Lease, request.leaseEnd)
-	case err == nil || isLost:
-		if r.isolation.leave(req.Lease, settled.Settlement) {
-			r.changed(ownerrows.EffectsNotice)
-		}
-	}
-	return settled, err
-}
-
-func (r *Relays) execute(ctx context.Context, req *relayRequest) (relay.Settled, error) {
-	if err := r.batcher.Execute(ctx, req); err != nil {
+	s := &settlement{request: req, isOptimistic: r.batcher.IsRemote()}
+	err := r.batcher.Execute(ctx, s)
+	r.finishSettlement(ctx, req, s, err)
+	if err != nil {
 		return relay.Settled{}, err
-	}
-	reportParks(ctx, req.settle.Logger, req.parks)
-	if req.more {
-		r.changed(ownerrows.EffectsNotice)
 	}
 	return relay.Settled{Settlement: r.settlement}, nil
 }
 
-// A relayRequest settles the effects of an owner, or is an operator's.
-type relayRequest struct {
-	group.Ticket
-	op      string
-	owner   string
-	settle  relay.SettleEffects
-	resolve *relay.ResolveParked // instead
-	skip    bool
+// SettleMany is [Relays.SettleEffects] for many owners in one transaction, which waits for no lock. It returns a verdict
+// for each request. That is a [*store.BusyError] if another transaction holds the owner, or if the owner is gone.
+func SettleMany(ctx context.Context, r *Relays, requests []relay.SettleEffects) (verdicts []error, err error) {
+	all := make([]*settlement, len(requests))
+	for i, req := range requests {
+		if err := r.check(ctx, req.Check()); err != nil {
+			return nil, err
+		}
+		all[i] = &settlement{request: req, isOptimistic: r.batcher.IsRemote()}
+	}
+	if len(all) == 0 {
+		return nil, nil
+	}
+	err = r.change(ctx, "settle", func(ctx context.Context, tx driver.Tx) error { return settle(ctx, tx, lockToSettleIfFree, all) })
+	if err != nil {
+		return nil, err
+	}
+	verdicts = make([]error, len(all))
+	for i, s := range all {
+		verdicts[i] = s.Err
+		r.finishSettlement(ctx, s.request, s, s.Err)
+	}
+	return verdicts, nil
+}
 
-	isOptimistic bool // see touch; only until its first transaction
+// finishSettlement follows the transaction. After an error it does not read s, which a batch may still use.
+func (r *Relays) finishSettlement(ctx context.Context, req relay.SettleEffects, s *settlement, err error) {
+	wakesRelays := false
+	switch _, isLost := errors.AsType[*relay.LeaseLostError](err); {
+	case isLost:
+		wakesRelays = r.isolation.leave(req.Lease, nil)
+	case err != nil:
+		return
+	case req.Renew > 0:
+		r.isolation.renew(req.Lease, s.owner.Lease.At)
+	default:
+		wakesRelays = r.isolation.leave(req.Lease, r.settlement) || s.owner.DueKind != ""
+	}
+	if err == nil {
+		reportParks(ctx, req.Logger, s.parks)
+		r.keepOwners(s.owner.OwnerRow)
+	}
+	if wakesRelays {
+		r.changed(ownerrows.EffectsNotice)
+	}
+}
+
+// A settlement is a request of a relay, and its result.
+type settlement struct {
+	group.Ticket
+	request relay.SettleEffects
+
+	// isOptimistic leaves out the look for receipts that have the ids of the results. A queued effect has no receipt, so
+	// its id is taken only if a user has given it to the receipt of another effect. Then the insert fails, and the driver
+	// repeats the transaction, which looks.
+	isOptimistic bool
 
 	txn.Outcome
-	more     bool      // there are more effects to publish
-	leaseEnd time.Time // after a renewal
-	parks    []parkReport
+	owner *settledOwner // nil if it was not locked
+	parks []parkReport
 }
 
 // Partition implements [txn.Request].
-func (r *relayRequest) Partition() string { return r.owner }
+func (s *settlement) Partition() string { return s.request.Owner }
 
 // LockName implements [txn.Request].
-func (r *relayRequest) LockName() string { return r.owner }
+func (s *settlement) LockName() string { return s.request.Owner }
 
 // Bytes implements [group.Member].
-func (r *relayRequest) Bytes() int { return 0 }
+func (s *settlement) Bytes() int { return 0 }
 
 // UnknownOutcome implements [group.Member].
-func (r *relayRequest) UnknownOutcome(err error) error {
-	return &relay.UnknownOutcomeError{Op: r.op, Err: err}
+func (s *settlement) UnknownOutcome(err error) error {
+	return &relay.UnknownOutcomeError{Op: "settle", Err: err}
 }
 
-// results returns what becomes of effects.
-func (r *relayRequest) results() []relay.Result {
-	switch {
-	case r.resolve == nil:
-		return r.settle.Results
-	case r.skip:
-		return []relay.Result{{EffectID: r.resolve.EffectID, Outcome: durable.Rejected}}
+func settleBatch(ctx context.Context, tx driver.Tx, all []*settlement) error {
+	return settle(ctx, tx, lockToSettle, all)
+}
+
+// settle is the body of a transaction. It records the results, and decides which relay can claim each owner next.
+func settle(ctx context.Context, tx driver.Tx, lock *table.Query[schema.OwnerRow], all []*settlement) error {
+	owners, err := lockSettled(ctx, tx, lock, all)
+	if err != nil {
+		return err
 	}
-	return nil
-}
-
-// others returns the effects that a request needs, and that get no receipt.
-func (r *relayRequest) others() []string {
-	switch {
-	case r.resolve != nil:
-		return []string{r.resolve.EffectID}
-	case r.settle.Failed+r.settle.Interrupted != "":
-		return []string{r.settle.Failed + r.settle.Interrupted}
+	if err := readRuns(ctx, tx, owners, all); err != nil {
+		return err
 	}
-	return nil
-}
-
-// executeRelays records receipts with the rules of owners, and then decides which relay can claim the owner next.
-func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
-	return func(ctx context.Context, tx driver.Tx, requests []*relayRequest) error {
-		b := &ownerrows.Batch{Rows: known, IsEager: true}
-		for _, r := range requests {
-			r.Err = nil
-			r.HasWrites = false
-			r.more = false
-			r.parks = nil
-			b.Requests = append(b.Requests, &ownerrows.Request{Touch: r.touch(), Rule: lockOnly}) // also if there are no receipts
-			r.isOptimistic = false
-		}
-		if err := b.Read(ctx, tx); err != nil {
-			return err
-		}
-		leases := table.Find(relayLeaseOf)
-		parked := table.Find(parkedByID)
-		for _, o := range b.Order {
-			if o.Slice.Head != nil {
-				leases.Add(schema.RelayLeaseRow{Owner: o.Key})
-			}
-		}
-		for _, r := range requests {
-			if r.resolve != nil {
-				parked.Add(schema.ParkedRow{Owner: b.Owners[r.owner].Key, Effect: r.resolve.EffectID})
-			}
-		}
-		queued := findRuns(b, requests)
-		if err := tx.Read(ctx, &leases.Read, &parked.Read, &queued.Read); err != nil {
-			return err
-		}
-		runs, err := takeRuns(ctx, tx, b, requests, queued)
-		if err != nil {
-			return err
-		}
-		now, err := tx.Now(ctx)
-		if err != nil {
-			return err
-		}
-		d := &relayDecisions{
-			Batch:    b,
-			now:      eventrules.Microseconds(now),
-			leases:   map[int64]*schema.RelayLeaseRow{},
-			touched:  map[int64]bool{},
-			runs:     runs,
-			parked:   parked.Rows(),
-			writes:   newRelayWrites(),
-			resolved: table.Put(schema.ParkedTable),
-		}
-		for row := range leases.Each {
-			d.leases[row.Owner] = &row
-		}
-		for _, r := range requests {
-			receipts := r.receipts()
-			b.Requests = append(b.Requests, receipts...)
-			if r.resolve != nil {
-				d.resolve(r, receipts)
-			} else {
-				d.settle(r, receipts)
-			}
-		}
-		return d.write(ctx, tx, requests)
+	now, err := tx.Now(ctx)
+	if err != nil {
+		return err
 	}
-}
-
-func lockOnly(ownerrules.Slice) (ownerrules.Plan, error) { return ownerrules.Plan{}, nil }
-
-// receipts returns a request for the receipt of each result. Its fence is the current one.
-func (r *relayRequest) receipts() []*ownerrows.Request {
-	all := make([]*ownerrows.Request, len(r.results()))
-	for i, res := range r.results() {
-		all[i] = &ownerrows.Request{Touch: ownerrules.Touch{Owner: r.owner}, Rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
-			req := durable.RecordReceipt{Owner: r.owner, Receipt: durable.TerminalReceipt{
-				ID: res.EffectID, EffectID: res.EffectID, Outcome: res.Outcome, Payload: durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte{}},
-			}}
-			if s.Head != nil {
-				req.Fence = s.Head.Fence
-			}
-			return ownerrules.DecideReceipt(s, req)
-		}}
-	}
-	return all
-}
-
-// relayDecisions are the decisions about the requests of a transaction.
-type relayDecisions struct {
-	*ownerrows.Batch
-	now      time.Time
-	leases   map[int64]*schema.RelayLeaseRow // of the owners
-	runs     map[int64]run                   // an owner loses its run if an effect is parked or queued again
-	parked   []schema.ParkedRow
-	writes   *relayWrites
-	resolved *table.Write[schema.ParkedRow]
-	acts     []driver.Write
-	touched  map[int64]bool // owners whose lease has changed
-}
-
-// receive records the receipts of effects. If the receipt of one can't be recorded, because its id was used for
-// another effect, it is parked.
-func (d *relayDecisions) receive(r *relayRequest, receipts []*ownerrows.Request) {
-	s := &d.Owners[r.owner].Slice
-	key := d.Owners[r.owner].Key
-	for i, receipt := range receipts {
-		receipt.Decide(s)
-		result := r.results()[i]
-		e, isPending := pendingEffect(s, result.EffectID)
+	w := newEffectWrites(eventrules.Microseconds(now))
+	for _, s := range all {
 		switch {
-		case isPending && receipt.Err != nil:
-			d.park(r, e, receipt.Err.Error())
-		case receipt.Writes() && result.Outcome == durable.Rejected && result.Reason != "":
-			d.writes.reject(schema.EffectKey{Owner: key, ID: result.EffectID}, result.Reason, d.now)
+		case s.owner != nil:
+			s.decide(w)
+		case lock.Skip:
+			s.Err = &store.BusyError{}
+		default:
+			s.Err = &relay.LeaseLostError{Lease: s.request.Lease}
 		}
 	}
+	if err := w.write(ctx, tx); err != nil {
+		return err
+	}
+	return routeSettled(ctx, tx, owners, w.now)
 }
 
-func (d *relayDecisions) park(r *relayRequest, e durable.Effect, reason string) {
-	d.writes.park(schema.EffectRow{Owner: d.Owners[r.owner].Key, Effect: e}, reason, d.now)
-	delete(d.runs, d.Owners[r.owner].Key)
-	r.parks = append(r.parks, parkReport{r.owner, e.ID, reason})
+// lockSettled gives each settlement its owner, and returns the owners by their keys.
+func lockSettled(ctx context.Context, tx driver.Tx, lock *table.Query[schema.OwnerRow], all []*settlement) (map[int64]*settledOwner, error) {
+	locked := table.Find(lock)
+	locked.Eager = !lock.Skip
+	byID := make(map[string]*settledOwner, len(all))
+	for _, s := range all {
+		if _, isAsked := byID[s.request.Owner]; !isAsked {
+			byID[s.request.Owner] = nil
+			locked.Add(schema.OwnerRow{ID: s.request.Owner})
+		}
+	}
+	if err := tx.Read(ctx, &locked.Read); err != nil {
+		return nil, err
+	}
+	owners := make(map[int64]*settledOwner, len(byID))
+	for row := range locked.Each {
+		owners[row.Key] = &settledOwner{OwnerRow: row}
+		byID[row.ID] = owners[row.Key]
+	}
+	for _, s := range all {
+		s.Outcome = txn.Outcome{}
+		s.owner = byID[s.request.Owner]
+		s.parks = nil
+	}
+	return owners, nil
 }
 
-func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerrows.Request) {
-	s := &d.Owners[r.owner].Slice
-	key := d.Owners[r.owner].Key
-	if s.Head == nil {
-		r.Err = &relay.LeaseLostError{Lease: r.settle.Lease}
+// decide compares the lease, and records the results. It parks an effect whose id another effect's receipt has.
+func (s *settlement) decide(w *effectWrites) {
+	o, req := s.owner, s.request
+	var other durable.Effect
+	failed := o.find(req.Failed + req.Interrupted)
+	if failed != nil {
+		other = failed.Effect
+	}
+	lease, err := relayrules.Settle(&o.Lease, req, other, w.now)
+	if s.Err = err; err != nil {
 		return
 	}
-	lease := d.leases[key]
-	var before *relayrules.OwnerLease
-	if lease != nil {
-		before = &lease.OwnerLease
+	s.HasWrites = true
+	o.Lease = lease
+	o.isSettled = true
+	park := func(e *schema.EffectRow, reason string) {
+		if e.Phase == schema.EffectQueued {
+			s.parks = append(s.parks, w.park(&o.OwnerRow, e.Effect, reason))
+			e.Phase = schema.EffectParked
+		}
 	}
-	next, err := relayrules.Settle(before, r.settle, s.Effects[r.settle.Failed+r.settle.Interrupted], d.now)
-	r.Err = err
-	if err != nil {
-		return
+	for _, result := range req.Results {
+		switch e := o.find(result.EffectID); {
+		case e == nil || e.Phase == 0: // it has a receipt
+		case slices.Contains(o.takenIDs, e.ID):
+			park(e, (&durable.IdentityConflictError{Kind: durable.ReceiptIdentity, Owner: o.ID, ID: e.ID}).Error())
+		default:
+			w.end(&o.OwnerRow, e.Effect, result)
+			e.Phase = 0
+		}
 	}
-	r.HasWrites = true
-	r.leaseEnd = next.At
-	d.receive(r, receipts)
-	if e, isPending := pendingEffect(s, r.settle.Failed); isPending && r.settle.Park {
-		d.park(r, e, next.LastError)
+	if failed != nil && req.Failed != "" && req.Park {
+		park(failed, lease.LastError)
 	}
-	lease.OwnerLease = next
-	d.touched[key] = true
 }
 
-// write writes the receipts, and then which relay can claim the owner next.
-func (d *relayDecisions) write(ctx context.Context, tx driver.Tx, requests []*relayRequest) error {
-	if err := d.Write(ctx, tx, d.now); err != nil {
-		return err
+// routeSettled writes the queue entries. It reads only for the owners whose runs don't show their next effect.
+func routeSettled(ctx context.Context, tx driver.Tx, owners map[int64]*settledOwner, now time.Time) error {
+	var unknown []schema.OwnerRow
+	for _, o := range owners {
+		if _, isKnown := o.firstQueued(); o.isSettled && !isKnown {
+			unknown = append(unknown, o.OwnerRow)
+		}
 	}
-	if err := d.writes.write(ctx, tx, append(d.acts, d.resolved.Write)...); err != nil {
-		return err
-	}
-	left, err := d.findFirstPending(ctx, tx)
+	behindRuns, err := ReadFirstQueued(ctx, tx, unknown)
 	if err != nil {
 		return err
 	}
-	leases := table.Put(schema.RelayLeaseTable)
-	for _, key := range slices.Sorted(maps.Keys(d.touched)) {
-		lease, wakesRelays := routeLease(d.leases[key].OwnerLease, left[key], d.now)
-		if wakesRelays {
+	entries := table.Update(schema.OwnerTable, ownerrows.SetQueueEntry)
+	table.Grow(&entries.Write, len(owners))
+	for _, key := range slices.Sorted(maps.Keys(owners)) {
+		o := owners[key]
+		if !o.isSettled {
+			continue
+		}
+		first, isKnown := o.firstQueued()
+		if !isKnown {
+			first = behindRuns[key].Effect
+		}
+		if o.Route(first, now) && o.Lease.Relay == "" {
 			tx.Notify(ownerrows.EffectsNotice)
 		}
-		leases.Add(schema.RelayLeaseRow{Owner: key, OwnerLease: lease})
+		if o.DueKind == "" && o.Lease.Relay == "" { // the next effect inherits no delay
+			o.Lease = relayrules.OwnerLease{Epoch: o.Lease.Epoch, Through: o.Lease.Through}
+		}
+		entries.Add(o.OwnerRow)
 	}
-	for _, r := range requests {
-		r.more = left[d.Owners[r.owner].Key].ID != ""
-	}
-	return tx.Write(ctx, leases.Write)
+	return tx.Write(ctx, entries.Write)
 }

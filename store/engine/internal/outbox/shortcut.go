@@ -7,16 +7,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
-)
-
-var (
-	marksOfAfter       = table.NewQuery(schema.MarkTable, "kind", "at")
-	relayLeasesOfAfter = table.NewQuery(schema.RelayLeaseTable, "kind", "at", table.Show(dueLeaseColumns))
 )
 
 const (
@@ -24,11 +18,11 @@ const (
 
 	// The kinds that a scan has found are used for a while: as long as so many scans take, within these limits.
 	kindScanShare       = 50
-	shortestKindsMemory = time.Second
+	shortestKindsMemory = 100 * time.Millisecond
 )
 
 // A shortcut is how claims find due rows while an old snapshot is open, as during pg_dump. Postgres then keeps the index entries
-// of all marks and leases that have ended, and a scan from the beginning steps over each of them. A shortcut reads only the spans
+// of all timers, queue entries and leases that have ended, and a scan from the beginning steps over each of them. A shortcut reads only the spans
 // that a [timeline] names. It also ends its scans soon after the present, because a settled lease leaves an entry at the time at
 // which it would have expired.
 //
@@ -39,14 +33,14 @@ type shortcut struct {
 	mu         sync.Mutex
 	timelines  map[dueRange]timeline // of two claims at once the later one wins, which is safe
 	lastFound  time.Time             // when a read has last found something due
-	kinds      []string              // that the last scan has found
+	kinds      []string              // that scans have found
 	kindsUntil time.Time
 }
 
-// A dueRange names the rows that a timeline is about: those of one kind, or all.
+// A dueRange names the rows that a timeline is about: the owners or the timers of one kind, or all timers.
 type dueRange struct {
-	kind  string
-	isAll bool
+	kind            string
+	isTimers, isAll bool
 }
 
 // isOpen reports whether a claim should take the shortcut.
@@ -57,112 +51,89 @@ func (s *shortcut) isOpen(ctx context.Context) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.timelines = nil
+	s.kinds = nil
 	s.kindsUntil = time.Time{}
 	return false
 }
 
-// read is [readDuePage] for the spans that are due. Each of them can fill a page.
-func (s *shortcut) read(ctx context.Context, db driver.Reader, kinds []string, limit int) (duePage, error) {
-	now, err := db.Now(ctx) // before the read, which may not see what is committed meanwhile
-	if err != nil {
-		return duePage{}, err
-	}
-	clock := time.Now()
-	timelines, lookAhead := s.load(kinds)
-	horizon := now.Add(lookAhead).UnixMicro()
-	marks := table.Find(marksOfAfter)
-	leases := table.Find(relayLeasesOfAfter)
-	if len(kinds) == 0 {
-		marks = table.Find(allMarks)
-		leases = table.Find(allRelayLeases)
-	}
-	for _, name := range rangesOf(kinds) {
-		for _, span := range timelines[name] {
-			if span.isDue(clock) {
-				lease := leaseOfKind(name.kind)
-				lease.At = time.UnixMicro(span.after)
-				leases.Add(lease)
-				marks.Add(schema.MarkRow{Kind: name.kind, At: span.after})
-				marks.Until = append(marks.Until, min(span.until, horizon))
-			}
-		}
-	}
-	leases.Until = marks.Until
-	marks.Limit = limit
-	leases.Limit = limit
-	if err := db.Read(ctx, &marks.Read, &leases.Read); err != nil {
-		return duePage{}, err
-	}
-	page := duePage{marks: marks.Rows(), leases: leases.Rows(), now: now, next: lookAhead}
-	times := page.times(len(kinds) == 0)
-	for name, t := range timelines {
-		timelines[name] = t.after(reading{clock: clock, now: now.UnixMicro(), times: times[name], limit: limit})
-	}
-	s.save(timelines, len(times) > 0)
-	return page, nil
+// A spanPlan is one read that takes the shortcut. A nil *spanPlan reads from the beginning.
+type spanPlan struct {
+	shortcut *shortcut
+	readings map[dueRange]*plannedReading
+	clock    time.Time // of the process
+	now      int64     // the store's time before the read, which may not see what is committed meanwhile
+
+	// lookAhead is how far the read looks into the future. That grows while there is no work: a claim that waits must
+	// look again by then, and will also find what has committed late.
+	lookAhead time.Duration
 }
 
-func rangesOf(kinds []string) []dueRange {
-	if len(kinds) == 0 {
-		return []dueRange{{isAll: true}}
-	}
-	ranges := make([]dueRange, len(kinds))
-	for i, kind := range kinds {
-		ranges[i] = dueRange{kind: kind}
-	}
-	return ranges
+type plannedReading struct {
+	reading
+	before timeline
 }
 
-// times returns the times of the due rows, in order.
-func (p duePage) times(isAll bool) map[dueRange][]int64 {
-	times := map[dueRange][]int64{}
-	add := func(kind string, at int64) {
-		name := dueRange{kind: kind}
-		if isAll {
-			name = dueRange{isAll: true}
-		}
-		if at <= p.now.UnixMicro() {
-			times[name] = append(times[name], at)
-		}
+// begin returns the plan of a read. It is nil if s is.
+func (s *shortcut) begin(ctx context.Context, db driver.Reader) (*spanPlan, error) {
+	if s == nil {
+		return nil, nil
 	}
-	for _, row := range p.marks {
-		add(row.Kind, row.At)
-	}
-	for _, row := range p.leases {
-		add(row.Kind, row.At.UnixMicro())
-	}
-	for _, list := range times {
-		slices.Sort(list)
-	}
-	return times
-}
-
-// load returns the timelines of a read, and how far it looks into the future. That grows while there is no work: a claim that waits
-// must look again by then, and will also find what has committed late.
-func (s *shortcut) load(kinds []string) (timelines map[dueRange]timeline, lookAhead time.Duration) {
+	now, err := db.Now(ctx)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	timelines = map[dueRange]timeline{}
-	for _, name := range rangesOf(kinds) {
-		t := s.timelines[name]
-		if t == nil {
-			t = newTimeline()
-		}
-		sharedMarks := time.UnixMicro(t.front()).Truncate(ownerrows.MarkPeriod) // busy owners have written theirs there since
-		timelines[name] = t.reopen(sharedMarks.UnixMicro())
-	}
-	return timelines, min(max(time.Since(s.lastFound), shortestLookAhead), txn.IdlePause)
+	lookAhead := min(max(time.Since(s.lastFound), shortestLookAhead), txn.IdlePause)
+	return &spanPlan{shortcut: s, clock: time.Now(), now: now.UnixMicro(), lookAhead: lookAhead}, err
 }
 
-func (s *shortcut) save(timelines map[dueRange]timeline, hasFound bool) {
+// add calls addLookUp for each span of a range that must be read, and bounds that look-up. Each span can fill a page.
+func (p *spanPlan) add(name dueRange, read *driver.Read, addLookUp func(after int64)) {
+	if p == nil {
+		addLookUp(beforeAllTimes)
+		return
+	}
+	p.shortcut.mu.Lock()
+	t := p.shortcut.timelines[name]
+	p.shortcut.mu.Unlock()
+	if t == nil {
+		t = newTimeline()
+	}
+	txn.Put(&p.readings, name, &plannedReading{reading{clock: p.clock, now: p.now, limit: max(read.Limit, 1)}, t})
+	for _, span := range t {
+		if span.isDue(p.clock) {
+			addLookUp(span.after)
+			read.Until = append(read.Until, min(span.until, p.now+p.lookAhead.Microseconds()))
+		}
+	}
+}
+
+// end notes what the read has found. It returns for how long the read knows that nothing else becomes due.
+func (p *spanPlan) end(owners []schema.OwnerRow, timers []schema.TimerRow) time.Duration {
+	if p == nil {
+		return time.Hour
+	}
+	note := func(name dueRange, at int64) {
+		if r := p.readings[name]; r != nil && at <= p.now {
+			r.times = append(r.times, at)
+		}
+	}
+	for _, row := range owners {
+		note(dueRange{kind: row.Kind()}, row.Lease.At.UnixMicro())
+	}
+	for _, row := range timers {
+		note(dueRange{isTimers: true, kind: row.Kind}, row.At)
+		note(dueRange{isTimers: true, isAll: true}, row.At)
+	}
+	s := p.shortcut
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for name, t := range timelines {
-		txn.Put(&s.timelines, name, t)
+	for name, r := range p.readings {
+		slices.Sort(r.times)
+		txn.Put(&s.timelines, name, r.before.after(r.reading))
+		if len(r.times) > 0 {
+			s.lastFound = time.Now()
+		}
 	}
-	if hasFound {
-		s.lastFound = time.Now()
-	}
+	return p.lookAhead
 }
 
 // findKinds returns the kinds that may have due rows. A scan steps over the deleted entries of each kind, so its result is reused.
@@ -180,7 +151,31 @@ func (s *shortcut) findKinds(ctx context.Context, db driver.Reader, scanner *kin
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.kinds = slices.Sorted(maps.Keys(earliest))
+	s.addKinds(slices.Collect(maps.Keys(earliest)))
 	s.kindsUntil = time.Now().Add(min(max(kindScanShare*time.Since(began), shortestKindsMemory), longestRecheck))
 	return s.kinds, nil
+}
+
+// noteTimers lets the next claims look at the kinds of timers that were just queued.
+func (s *shortcut) noteTimers(timers []schema.TimerRow) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.timelines == nil { // the shortcut is not in use
+		return
+	}
+	kinds := make([]string, len(timers))
+	for i, timer := range timers {
+		kinds[i] = timer.Kind
+	}
+	s.addKinds(kinds)
+}
+
+// addKinds keeps the known kinds unless they are many, so that their next messages need not wait for a scan. The caller
+// holds s.mu.
+func (s *shortcut) addKinds(kinds []string) {
+	if len(s.kinds) <= relay.MaxKinds {
+		kinds = append(kinds, s.kinds...)
+	}
+	slices.Sort(kinds)
+	s.kinds = slices.Compact(kinds)
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// A timeline remembers where in time the due marks and leases are, so that a claim can skip the deleted ones between them.
+// A timeline remembers where in time the due owners or timers are, so that a claim can skip the deleted ones between them.
 //
 // A cursor would not do. A row appears when its transaction commits, which can be long after the time that it has. And one row that
 // stays, because its owner is locked, would hold a cursor back. So all time is divided into spans:
@@ -40,22 +40,6 @@ func (s span) isOpen() bool { return s.recheckAt.IsZero() }
 
 // isDue reports whether a claim must read the span.
 func (s span) isDue(clock time.Time) bool { return !s.recheckAt.After(clock) }
-
-// front returns the time after which nothing is skipped.
-func (t timeline) front() int64 { return t[len(t)-1].after }
-
-// reopen returns a timeline in which one instant is open.
-func (t timeline) reopen(at int64) timeline {
-	i := slices.IndexFunc(t, func(s span) bool { return s.after < at && at <= s.until })
-	if i < 0 || t[i].isOpen() {
-		return t
-	}
-	return slices.Concat(t[:i], nonEmpty(
-		span{after: t[i].after, until: at - 1, recheckAt: t[i].recheckAt},
-		span{after: at - 1, until: at},
-		span{after: at, until: t[i].until, recheckAt: t[i].recheckAt},
-	), t[i+1:])
-}
 
 // A reading is what a claim has found in the due spans of a timeline.
 type reading struct {

@@ -27,7 +27,6 @@ func TestTimelineHidesNoRow(t *testing.T) {
 			rows = append(rows, row{clock.Add(-lateness).UnixMicro(), clock.Add(min(lateness, longestRecheck))})
 		}
 		clock = clock.Add(time.Duration(1+random.IntN(50)) * time.Millisecond)
-		line = line.reopen(clock.Truncate(time.Second).UnixMicro())
 		r := reading{clock: clock, now: clock.UnixMicro(), limit: limit}
 		for i, row := range rows {
 			isSeen := slices.ContainsFunc(line, func(s span) bool { return s.isDue(clock) && s.after < row.at && row.at <= s.until })
@@ -55,5 +54,5 @@ func TestTimelineClearsNothingBehindAFullPage(t *testing.T) {
 	clock := time.Now()
 	line := newTimeline().after(reading{clock: clock, now: 100, times: []int64{10, 20}, limit: 2})
 	require.Len(t, line, 2)
-	require.EqualValues(t, 9, line.front())
+	require.EqualValues(t, 9, line[1].after)
 }

@@ -18,15 +18,21 @@ import (
 // ClosingOf finds who has closed an owner, by the owner's key.
 var ClosingOf = table.NewQuery(schema.ClosingTable, "owner_key", "", table.Confirmed)
 
+// EffectsNotice wakes relays.
+const EffectsNotice = "effects"
+
+// SetQueueEntry sets the columns of a [schema.QueueEntry].
+var SetQueueEntry = table.Setting(&schema.OwnerTable.Table, schema.QueueColumns)
+
 // AdvanceOwner sets an owner's position and fence. It writes to no index.
 var AdvanceOwner = table.Setting(&schema.OwnerTable.Table, "position fence")
 
 var (
-	effectToReceive = table.With(schema.EffectByID, table.Show("owner_key effect_id accepted_at kind receipt_id")) // without its payload
+	effectToReceive = table.With(schema.EffectByID, table.Show("owner_key effect_id accepted_at kind not_before receipt_id")) // without its payload
 
-	moveOwner     = table.Setting(&schema.OwnerTable.Table, "position fence moved")
-	republish     = table.Setting(&schema.InboxTable.Table, "published_at")
-	receiveEffect = table.Setting(&schema.OutboxTable.Table, "phase accepted_at receipt_id")
+	moveOwner  = table.Setting(&schema.OwnerTable.Table, "position fence moved")
+	republish  = table.Setting(&schema.InboxTable.Table, "published_at")
+	queueOwner = table.Setting(&schema.OwnerTable.Table, "position fence moved due_kind due_at")
 )
 
 // A Batch is requests that are decided one after another and written together.
@@ -45,6 +51,7 @@ type Owner struct {
 	Slice           ownerrules.Slice
 	unread          bool            // the key is known, and the records under it were not read yet
 	snapshot        *durable.Record // the last one that a request writes
+	firstQueued     durable.Effect  // of the effects that requests add, or the zero value
 }
 
 // Read locks the owners, and reads the records that the requests touch. It needs a second call
@@ -88,23 +95,6 @@ func (b *Batch) Read(ctx context.Context, tx driver.Tx) error {
 		b.take(records)
 	}
 	return b.readClosings(ctx, tx)
-}
-
-// ReadMore reads the records that further requests touch, without adding them to the batch. Read must have found their owners.
-func (b *Batch) ReadMore(ctx context.Context, tx driver.Tx, requests []*Request) error {
-	rest := &Batch{Requests: requests, Owners: b.Owners, Order: b.Order}
-	for _, r := range requests {
-		b.Owners[r.Touch.Owner].unread = true
-	}
-	records := rest.touched()
-	if records == nil {
-		return nil
-	}
-	if err := tx.Read(ctx, records.reads()...); err != nil {
-		return err
-	}
-	rest.take(records)
-	return nil
 }
 
 // readClosings reads who has closed owners, for the errors of the requests that they refuse.
@@ -191,7 +181,10 @@ func (b *Batch) take(records *ownerRecords) {
 	for _, row := range append(records.received.Rows(), records.effects.Rows()...) { // whole rows replace others
 		if s := byKey[row.Owner]; s != nil {
 			txn.Put(&s.Effects, row.ID, row.Effect)
-			if row.ReceiptID != "" {
+			if own, isOwn := row.OwnReceipt(); isOwn {
+				txn.Put(&s.ReceiptOf, row.ID, own.ID)
+				txn.Put(&s.Receipts, own.ID, own.Receipt)
+			} else if row.ReceiptID != "" {
 				txn.Put(&s.ReceiptOf, row.ID, row.ReceiptID)
 			}
 		}
@@ -203,65 +196,85 @@ func (b *Batch) take(records *ownerRecords) {
 	}
 }
 
-// Write writes the plans of all requests that were not refused.
+// Write writes the plans of all requests that were not refused. The owners then have the rows that it has written.
 func (b *Batch) Write(ctx context.Context, tx driver.Tx, now time.Time) error {
-	writes := b.headWrites(tx, now)
-	history := table.Insert(schema.HistoryTable)
-	inbox := table.Insert(schema.InboxTable)
-	outbox := table.Insert(schema.OutboxTable)
-	received := table.Update(schema.OutboxTable, receiveEffect)
-	receipts := table.Insert(schema.ReceiptTable)
-	marks := table.Put(schema.MarkTable)
-	latest := table.Put(schema.LatestTable)
-	var labels schema.LabelRows
-
-	newReceipts := map[schema.EffectKey]string{} // ids of receipts, by effect
+	newReceipts := map[schema.EffectKey]durable.Receipt{} // by effect
+	b.makeKeys(now)
 	for _, r := range b.Requests {
 		for _, receipt := range r.Plan.Receipts {
-			newReceipts[schema.EffectKey{Owner: b.Owners[r.Touch.Owner].Key, ID: receipt.EffectID}] = receipt.ID
+			newReceipts[schema.EffectKey{Owner: b.Owners[r.Touch.Owner].Key, ID: receipt.EffectID}] = receipt
 		}
 	}
+	history := table.Insert(schema.HistoryTable)
+	inbox := table.Insert(schema.InboxTable)
+	latest := table.Put(schema.LatestTable)
+	effects := newEffects{rows: table.Insert(schema.OutboxTable), timers: table.Insert(schema.TimerTable), receipts: NewReceipts()}
 	for _, r := range b.Requests {
 		if !r.Writes() {
 			continue
 		}
-		key := b.Owners[r.Touch.Owner].Key
+		o := b.Owners[r.Touch.Owner]
 		for _, e := range r.Plan.Events {
-			history.Add(schema.RecordRow{Owner: key, Record: e, CommittedAt: now})
+			history.Add(schema.RecordRow{Owner: o.Key, Record: e, CommittedAt: now})
 		}
 		if r.Plan.Inbox != nil {
-			inbox.Add(schema.NewInboxRow(key, *r.Plan.Inbox, now))
+			inbox.Add(schema.NewInboxRow(o.Key, *r.Plan.Inbox, now))
 		}
-		var added []schema.EffectRow
 		for _, e := range r.Plan.Effects {
-			row := schema.NewEffectRow(key, e, newReceipts[schema.EffectKey{Owner: key, ID: e.ID}], now)
-			row.Trace = r.Trace
-			row.Origin = r.Origin
-			added = append(added, row)
-			outbox.Add(row)
-			labels.AddMessage(r.Touch.Owner, row, r.Label)
-			delete(newReceipts, schema.EffectKey{Owner: key, ID: e.ID})
-		}
-		for _, m := range marksFor(key, added) {
-			marks.Add(m)
-			tx.Notify(EffectsNotice)
+			key := schema.EffectKey{Owner: o.Key, ID: e.ID}
+			effects.add(o, r, e, newReceipts[key], now)
+			delete(newReceipts, key)
 		}
 		for _, l := range r.Plan.Latest {
-			latest.Add(schema.LatestRow{Owner: key, LatestValue: l, CommittedAt: now})
-		}
-		for _, rc := range r.Plan.Receipts {
-			receipts.Add(schema.ReceiptRow{Owner: key, Receipt: rc, CommittedAt: now})
+			latest.Add(schema.LatestRow{Owner: o.Key, LatestValue: l, CommittedAt: now})
 		}
 	}
 	for _, o := range b.Order {
 		for id, e := range o.Slice.Effects { // those that were in the outbox before
-			if receipt := newReceipts[schema.EffectKey{Owner: o.Key, ID: id}]; receipt != "" {
-				received.Add(schema.EffectRow{Owner: o.Key, Effect: e, ReceiptID: receipt})
+			if receipt, isNew := newReceipts[schema.EffectKey{Owner: o.Key, ID: id}]; isNew {
+				effects.receipts.Add(&o.OwnerRow, e, receipt, now)
 			}
 		}
 	}
-	writes = append(writes, history.Write, inbox.Write, outbox.Write, received.Write, receipts.Write, latest.Write, marks.Write, labels.Put())
-	return tx.Write(ctx, append(writes, b.republishedWrites()...)...)
+	if effects.timers.Rows.Len() > 0 {
+		tx.Notify(EffectsNotice)
+	}
+	added := []driver.Write{history.Write, inbox.Write, effects.rows.Write, effects.timers.Write, latest.Write, effects.labels.Put()}
+	return tx.Write(ctx, slices.Concat(b.headWrites(tx, now), added, effects.receipts.Writes(), b.republishedWrites())...)
+}
+
+// makeKeys gives new owners their keys.
+func (b *Batch) makeKeys(now time.Time) {
+	for _, o := range b.Order {
+		if o.Slice.Head != nil && o.Mode == 0 {
+			o.Key = b.KeyMaker.NewKey(now, o.ID)
+		}
+	}
+}
+
+// newEffects are the writes for the effects of a batch.
+type newEffects struct {
+	rows     *table.Write[schema.EffectRow]
+	timers   *table.Write[schema.TimerRow]
+	receipts Receipts
+	labels   schema.LabelRows
+}
+
+// add adds an effect of a request. receipt is the zero value, unless the batch also ends the effect.
+func (w *newEffects) add(o *Owner, r *Request, e durable.Effect, receipt durable.Receipt, now time.Time) {
+	row := schema.NewEffectRow(o.Key, e, receipt.ID, now)
+	row.Trace = r.Trace
+	row.Origin = r.Origin
+	w.rows.Add(row)
+	w.labels.AddMessage(o.ID, row, r.Label)
+	switch {
+	case receipt.ID != "":
+		w.receipts.rows.Add(schema.ReceiptRow{Owner: o.Key, Receipt: receipt, CommittedAt: now})
+	case row.Phase == schema.EffectDelayed:
+		w.timers.Add(schema.TimerOf(o.Key, e))
+	case o.firstQueued.ID == "" || durable.ComparePending(e, o.firstQueued) < 0:
+		o.firstQueued = e
+	}
 }
 
 // republishedWrites returns the writes for the inbox records whose messages were published again.
@@ -283,8 +296,7 @@ func (b *Batch) republishedWrites() []driver.Write {
 	return []driver.Write{table.Update(schema.InboxTable, republish, rows...).Write}
 }
 
-// headWrites returns the writes for where the requests leave the owners: their rows and their
-// snapshots. New owners get their keys.
+// headWrites returns the writes for where the requests leave the owners: their rows and their snapshots.
 func (b *Batch) headWrites(tx driver.Tx, now time.Time) []driver.Write {
 	for _, r := range b.Requests {
 		if o := b.Owners[r.Touch.Owner]; r.Writes() {
@@ -296,6 +308,7 @@ func (b *Batch) headWrites(tx driver.Tx, now time.Time) []driver.Write {
 	snapshots := table.Put(schema.SnapshotTable)
 	moved := table.Update(schema.OwnerTable, moveOwner)
 	advanced := table.Update(schema.OwnerTable, AdvanceOwner)
+	queued := table.Update(schema.OwnerTable, queueOwner)
 	for _, o := range b.Order {
 		head := o.Slice.Head
 		if head == nil {
@@ -309,19 +322,23 @@ func (b *Batch) headWrites(tx driver.Tx, now time.Time) []driver.Write {
 			row.Moved = 1
 			events.NotifyFeed(tx)
 		}
+		if row.DueKind == "" && row.Route(o.firstQueued, now) { // otherwise an earlier effect is still the first
+			tx.Notify(EffectsNotice)
+		}
 		switch {
 		case o.Mode == 0: // there was no row
-			o.Key = b.KeyMaker.NewKey(now, o.ID)
-			row.Key = o.Key
 			created.Add(row)
+		case row.DueKind != o.DueKind:
+			queued.Add(row)
 		case row.Moved != o.Moved:
 			moved.Add(row)
 		case row != o.OwnerRow: // else it is only locked
 			advanced.Add(row)
 		}
+		o.OwnerRow = row
 		if o.snapshot != nil {
 			snapshots.Add(schema.RecordRow{Owner: o.Key, Record: *o.snapshot, CommittedAt: now})
 		}
 	}
-	return []driver.Write{created.Write, moved.Write, advanced.Write, snapshots.Write}
+	return []driver.Write{created.Write, queued.Write, moved.Write, advanced.Write, snapshots.Write}
 }

@@ -141,7 +141,7 @@ func executeOwners(h *txn.Handle) txn.ExecuteFunc[*ownerrows.Request] {
 		if err := b.Write(ctx, tx, now); err != nil {
 			return err
 		}
-		return outbox.RouteAfterReceipts(ctx, tx, b)
+		return outbox.RouteAfterReceipts(ctx, tx, b, now)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
@@ -18,6 +19,7 @@ var (
 	snapshotOf   = table.NewQuery(schema.SnapshotTable, "owner_key", "", table.Confirmed)
 	inboxOf      = table.NewQuery(schema.InboxTable, "owner_key", "", table.Confirmed)
 	outboxOf     = table.NewQuery(schema.OutboxTable, "owner_key", "", table.Confirmed)
+	sentByID     = table.With(schema.EffectByID, table.Show("owner_key effect_id accepted_at receipt_id"), table.Confirmed)
 	pendingAfter = table.NewQuery(schema.OutboxTable, "owner_key phase", "accepted_at effect_id", table.Merged)
 
 	historyPage = table.With(historyAfter, table.Show("position schema_version codec_version bytes"), table.MaxBytes(durable.MaxPageBytes), table.Confirmed)
@@ -31,7 +33,7 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 	}
 	var history, snapshot *table.Read[schema.RecordRow]
 	var inbox *table.Read[schema.InboxRow]
-	var outbox, pending *table.Read[schema.EffectRow]
+	var outbox, pending, sent *table.Read[schema.EffectRow]
 	var receipts *table.Read[schema.ReceiptRow]
 	head, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
 		history = table.Find(historyAfter)
@@ -40,6 +42,7 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 		inbox = table.Find(inboxOf)
 		outbox = table.Find(outboxOf)
 		receipts = table.Find(schema.ReceiptsOf)
+		sent = table.Find(sentByID)
 		if p := req.Parts; p == nil {
 			history.Add(schema.RecordRow{Owner: key})
 			snapshot.Add(schema.RecordRow{Owner: key})
@@ -66,9 +69,12 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 			}
 			for _, id := range slices.Compact(slices.Sorted(slices.Values(p.Receipts))) {
 				receipts.Add(schema.ReceiptRow{Owner: key, Receipt: durable.Receipt{ID: id}})
+				if reserved.IsOwner(req.Owner) {
+					sent.Add(schema.EffectRow{Owner: key, Effect: durable.Effect{ID: id}})
+				}
 			}
 		}
-		reads := []*driver.Read{&history.Read, &snapshot.Read, &inbox.Read, &outbox.Read, &receipts.Read, &pending.Read}
+		reads := []*driver.Read{&history.Read, &snapshot.Read, &inbox.Read, &outbox.Read, &receipts.Read, &pending.Read, &sent.Read}
 		for _, read := range reads {
 			read.Unconfirmed = req.Unconfirmed
 		}
@@ -89,7 +95,25 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 	for row := range receipts.Each {
 		img.Receipts = append(img.Receipts, row.Receipt)
 	}
+	if reserved.IsOwner(req.Owner) {
+		completeReserved(&img, req.Parts, append(outbox.Rows(), sent.Rows()...))
+	}
 	return img, nil
+}
+
+// completeReserved lets a reserved owner pass for an ordinary one. It stores neither a snapshot nor rows for receipts.
+func completeReserved(img *durable.Image, parts *durable.Parts, messages []schema.EffectRow) {
+	wantsState := parts == nil || parts.State && img.Position > parts.StateAfter
+	isBehind := img.Snapshot == nil || img.Snapshot.Position < img.Position
+	if wantsState && isBehind && img.Mode == durable.Snapshot && img.Position > 0 && !img.Erased {
+		img.Snapshot = &durable.Record{Position: img.Position, Payload: schema.EmptyPayload()}
+	}
+	for _, row := range messages {
+		if own, isOwn := row.OwnReceipt(); isOwn {
+			img.Receipts = append(img.Receipts, own.Receipt)
+		}
+	}
+	slices.SortFunc(img.Receipts, func(a, b durable.Receipt) int { return cmp.Compare(a.ID, b.ID) })
 }
 
 // ReadHistory implements [durable.Store].

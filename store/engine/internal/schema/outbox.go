@@ -3,6 +3,8 @@ package schema
 import (
 	"cmp"
 	"context"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -10,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
@@ -19,7 +22,7 @@ type (
 		Owner int64
 		durable.Effect
 		Phase       EffectPhase
-		ReceiptID   string // "" while the effect is pending
+		ReceiptID   string // "" while the effect is pending; see also [EffectRow.OwnReceipt]
 		CommittedAt time.Time
 		Trace       string // of the commit: see [countersign.Telemetry]
 		Origin      relay.Origin
@@ -103,6 +106,56 @@ func NewEffectRow(owner int64, e durable.Effect, receipt string, now time.Time) 
 		row.Phase = EffectDelayed
 	}
 	return row
+}
+
+// A sent message has no row in the table of receipts. Its column receipt_id has the outcome and the time of the
+// receipt instead, as in "countersign:applied@1767225600000000". A new column would cost a scan of the outbox on SQLite.
+const ownReceiptPrefix = "countersign:"
+
+// OwnReceiptID returns [EffectRow].ReceiptID for a sent message that ends now.
+func OwnReceiptID(outcome durable.Outcome, now time.Time) string {
+	return ownReceiptPrefix + string(outcome) + "@" + strconv.FormatInt(now.UnixMicro(), 10)
+}
+
+// OwnReceipt returns the receipt that the row of a sent message has in itself. It returns false if the effect is
+// pending, or if its receipt has a row: as that of an owner's effect does, or one that the application or format 7 has
+// recorded.
+func (r EffectRow) OwnReceipt() (ReceiptRow, bool) {
+	text, isOwn := strings.CutPrefix(r.ReceiptID, ownReceiptPrefix)
+	if !isOwn {
+		return ReceiptRow{}, false
+	}
+	word, number, _ := strings.Cut(text, "@")
+	outcome := durable.Outcome(word)
+	at, err := strconv.ParseInt(number, 10, 64)
+	if err != nil || outcome != durable.Applied && outcome != durable.Rejected {
+		return ReceiptRow{}, false
+	}
+	receipt := durable.Receipt{ID: r.ID, EffectID: r.ID, Outcome: outcome, RecordedAt: r.AcceptedAt, Payload: EmptyPayload()}
+	return ReceiptRow{Owner: r.Owner, Receipt: receipt, CommittedAt: time.UnixMicro(at).UTC()}, true
+}
+
+// EmptyPayload is that of the receipts that the engine records, and of a reserved owner's snapshot.
+func EmptyPayload() durable.Payload {
+	return durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte{}}
+}
+
+// ReadReceipts returns the receipts of effects, without their payloads. It reads only those that have rows.
+func ReadReceipts(ctx context.Context, db driver.Reader, effects []EffectRow) (receipts []ReceiptRow, err error) {
+	read := table.Find(ReceiptHeads)
+	for _, e := range effects {
+		if own, isOwn := e.OwnReceipt(); isOwn {
+			own.Payload = durable.Payload{}
+			receipts = append(receipts, own)
+		} else if e.ReceiptID != "" {
+			read.Add(ReceiptRow{Owner: e.Owner, Receipt: durable.Receipt{ID: e.ReceiptID}})
+		}
+	}
+	if read.LookUps.Len() == 0 {
+		return receipts, nil
+	}
+	err = db.Read(ctx, &read.Read)
+	return append(receipts, read.Rows()...), err
 }
 
 // Status returns what the row alone says about its effect.

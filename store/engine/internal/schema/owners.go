@@ -2,10 +2,14 @@ package schema
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/relay"
+	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -27,6 +31,8 @@ type (
 
 		Closed        int64     // 0, OwnerClosed or OwnerErased
 		PrunedThrough time.Time // see [durable.Head]
+
+		QueueEntry
 	}
 
 	// A RecordRow is an event or a snapshot.
@@ -51,11 +57,22 @@ var (
 			table.Required("listed", &r.Listed),
 			table.Optional("closed", &r.Closed),
 			table.Optional("pruned_through", &r.PrunedThrough),
+			table.Optional("due_kind", &r.DueKind).Max(len(kindPrefix) + idBytes),
+			table.Optional("due_at", &r.Lease.At),
+			table.Optional("epoch", &r.Lease.Epoch),
+			table.Optional("relay", &r.Lease.Relay).Max(idBytes),
+			table.Optional("effect_id", &r.Lease.EffectID).Max(idBytes),
+			table.Optional("attempts", &r.Lease.Attempts),
+			table.Optional("last_error", &r.Lease.LastError).Max(relay.MaxErrorBytes),
+			table.Optional("given", &r.Lease.Given),
+			table.Optional("through", &r.Lease.Through),
+			table.Optional("held_at", &r.HeldAt),
 		}
 	},
 		table.Index{Name: "owners_id", Columns: "owner_id", Unique: true},
 		table.Index{Name: "owners_moved", Columns: "moved owner_key"},
-		table.Index{Name: "owners_listed", Columns: "number owner_key"})
+		table.Index{Name: "owners_listed", Columns: "number owner_key"},
+		table.Index{Name: "owners_due", Columns: "due_kind due_at owner_key"})
 	HistoryTable = table.New("history", func(r *RecordRow) []table.Column {
 		return []table.Column{
 			table.Key("owner_key", &r.Owner),
@@ -91,6 +108,9 @@ var (
 
 	OwnerByID = table.NewQuery(OwnerTable, "owner_id", "")
 	LockOwner = table.With(OwnerByID, table.Locked)
+	// DueOwnersAfter pages through the owners that have something to publish, kind by kind. Begin with [BeforeDueOwners].
+	DueOwnersAfter = table.NewQuery(OwnerTable, "", "due_kind due_at owner_key")
+
 	InboxByID = table.NewQuery(InboxTable, "owner_key inbox_id", "", table.Confirmed)
 )
 
@@ -104,6 +124,17 @@ const OwnerReserved = 2
 func NewReservedOwner(key int64, id string) OwnerRow {
 	return OwnerRow{Key: key, ID: id, Mode: int64(slices.Index(Modes, durable.Snapshot)), Moved: OwnerReserved}
 }
+
+// BeforeDueOwners returns a cursor that comes before all rows of the index owners_due.
+func BeforeDueOwners() OwnerRow { return DueCursor("", time.UnixMicro(math.MinInt64)) }
+
+// DueCursor returns a look-up in the index owners_due. It comes before the rows with that kind and time.
+func DueCursor(kind string, at time.Time) OwnerRow {
+	return OwnerRow{Key: math.MinInt64, QueueEntry: QueueEntry{DueKind: DueKindOf(kind), Lease: relayrules.OwnerLease{At: at}}}
+}
+
+// HasKey reports whether the owner carries the messages of one key, which a parked message holds up.
+func (r OwnerRow) HasKey() bool { return r.IsReserved() && reserved.KeyOf(r.ID) != "" }
 
 // IsReserved reports whether the owner carries the messages of relay.Send.
 func (r OwnerRow) IsReserved() bool { return r.Moved == OwnerReserved }

@@ -27,7 +27,9 @@ func withPartitions(tables []*driver.Table) []*driver.Table {
 	table.PartitionBy(&PagedTable.Table, "owner_id")
 	table.PartitionBy(&PageTable.Table, "owner_id")
 	ClosingTable.Partition = driver.Partition{Parent: &OwnerTable.Table}
-	MarkTable.Partition = driver.Partition{Parent: &OwnerTable.Table, ParentKey: table.Positions(&MarkTable.Table, "owner_key")[0]}
+	TimerTable.Partition = driver.Partition{Parent: &OwnerTable.Table, ParentKey: table.Positions(&TimerTable.Table, "owner_key")[0]}
+	FormerMarkTable.Partition = TimerTable.Partition
+	FormerLeaseTable.Partition = driver.Partition{Parent: &OwnerTable.Table}
 
 	table.PartitionBy(&SequenceTable.Table, "event_store namespace")
 	table.PartitionBy(&EffectReceiptTable.Table, "event_store namespace")

@@ -1,32 +1,36 @@
 package schema
 
 import (
+	"context"
+	"strings"
 	"time"
 
+	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// How relays find work without looking at idle owners: a commit with effects leaves a mark, which needs no
-// look-up. A relay that finds it makes the owner's lease from it. All of that happens under the lock of the
-// owner's row, so no effect is overlooked.
 type (
-	// A MarkRow says that an owner can have something to publish from a time on. Of an effect with a time of its
-	// own it has the id.
-	MarkRow struct {
+	// A QueueEntry is the part of an owner's row by which relays find the owner, and lease it. Whoever changes which
+	// effect is the owner's first queued one must call [QueueEntry.Route], under the lock of that row.
+	QueueEntry struct {
+		// DueKind is [DueKindOf] the first queued effect. It is "" if a relay could publish nothing, and the row is then
+		// not in the index owners_due.
+		DueKind string
+		// Lease has a time whenever DueKind is set. Its Kind is not stored.
+		Lease relayrules.OwnerLease
+		// HeldAt is the position of the parked message that holds its key, or 0. Later messages wait for it.
+		HeldAt uint64
+	}
+	// A TimerRow says when a delayed effect must be queued. It exists for as long as the effect is delayed.
+	TimerRow struct {
 		Kind   string
 		At     int64
 		Owner  int64
 		Effect string
 	}
-
-	// A RelayLeaseRow says which relay may publish the effects of an owner, or from when on one can claim them.
-	RelayLeaseRow struct {
-		Owner int64
-		relayrules.OwnerLease
-	}
-
 	// A ParkedRow says why an effect was parked, and who has resolved that. See also [ParkedRow.IsRejection].
 	ParkedRow struct {
 		Owner      int64
@@ -39,15 +43,91 @@ type (
 	}
 )
 
-// IsDelayed reports whether relays leave the owner alone after a failure. While one holds it, At is the end of its lease instead.
-func (r RelayLeaseRow) IsDelayed(now time.Time) bool { return r.Relay == "" && r.At.After(now) }
+// QueueColumns are the columns of a [QueueEntry].
+const QueueColumns = "due_kind due_at epoch relay effect_id attempts last_error given through held_at"
 
-// DescribeAttempts sets the attempts in the status of the queued effect that the row names.
-func (r RelayLeaseRow) DescribeAttempts(s *relay.EffectStatus, now time.Time) {
-	s.Attempts = r.Attempts
-	s.Error = r.LastError
-	s.RetryAt = r.At
-	s.IsDelayed = r.LastError != "" && r.IsDelayed(now)
+// kindPrefix begins each stored kind. An effect can have the kind "", which would be stored as no value.
+const kindPrefix = ":"
+
+// DueKindOf returns [QueueEntry].DueKind for a kind of effects.
+func DueKindOf(kind string) string { return kindPrefix + kind }
+
+// Kind returns the kind of the first queued effect.
+func (q QueueEntry) Kind() string { return strings.TrimPrefix(q.DueKind, kindPrefix) }
+
+// IsHeld reports whether a queued effect waits for a parked message.
+func (q QueueEntry) IsHeld(e durable.Effect) bool { return q.HeldAt != 0 && e.AcceptedAt > q.HeldAt }
+
+// Release ends the hold of an effect that is no longer parked, if it has one.
+func (q *QueueEntry) Release(e durable.Effect) {
+	if q.HeldAt == e.AcceptedAt {
+		q.HeldAt = 0
+	}
+}
+
+// Route lets the relays for the kind of the first queued effect find the owner. first is the zero value if there is
+// none. A lease or a delay stays as it is. Route reports whether relays should be woken.
+func (q *QueueEntry) Route(first durable.Effect, now time.Time) (wakesRelays bool) {
+	before := q.DueKind
+	if first.ID == "" || q.IsHeld(first) {
+		q.DueKind = ""
+		return false
+	}
+	q.DueKind = DueKindOf(first.Kind)
+	if before == "" && !q.Lease.At.After(now) {
+		q.Lease.At = now
+	}
+	return q.DueKind != before
+}
+
+// IsDue reports whether a relay can claim the owner. Only leases and delays wait for their time, because the clock of
+// a commit can be a little ahead of the relay's.
+func (q QueueEntry) IsDue(now time.Time) bool {
+	isWaiting := q.Lease.Relay != "" || q.Lease.Attempts > 0 || q.Lease.LastError != ""
+	return q.DueKind != "" && (!isWaiting || !q.Lease.At.After(now))
+}
+
+// IsLeased reports whether a relay holds the owner.
+func (q QueueEntry) IsLeased(now time.Time) bool { return q.Lease.Relay != "" && q.Lease.At.After(now) }
+
+// IsDelayed reports whether relays leave the owner alone after a failure.
+func (q QueueEntry) IsDelayed(now time.Time) bool {
+	return q.Lease.Relay == "" && q.Lease.At.After(now) && !q.IsDue(now)
+}
+
+// DescribeAttempts sets the attempts in the status of the queued effect that the lease names.
+func (q QueueEntry) DescribeAttempts(s *relay.EffectStatus, now time.Time) {
+	s.Attempts = q.Lease.Attempts
+	s.Error = q.Lease.LastError
+	s.RetryAt = q.Lease.At
+	s.IsDelayed = q.Lease.LastError != "" && q.IsDelayed(now)
+}
+
+var parkedFrom = table.NewQuery(OutboxTable, "owner_key phase", "accepted_at", table.Show("owner_key effect_id"))
+
+// ReadHolders returns the ids of the parked messages that hold the keys of some owners, by the owners' keys.
+func ReadHolders(ctx context.Context, db driver.Reader, owners ...OwnerRow) (map[int64]string, error) {
+	read := table.Find(parkedFrom)
+	read.Limit = 1
+	for _, owner := range owners {
+		if owner.HeldAt != 0 {
+			read.Add(EffectRow{Owner: owner.Key, Phase: EffectParked, Effect: durable.Effect{AcceptedAt: owner.HeldAt - 1}})
+		}
+	}
+	if read.LookUps.Len() == 0 {
+		return nil, nil
+	}
+	err := db.Read(ctx, &read.Read)
+	holders := map[int64]string{}
+	for row := range read.Each {
+		holders[row.Owner] = row.ID
+	}
+	return holders, err
+}
+
+// TimerOf returns the row for an effect with a time of its own.
+func TimerOf(owner int64, e durable.Effect) TimerRow {
+	return TimerRow{Kind: e.Kind, At: e.NotBefore.UnixMicro(), Owner: owner, Effect: e.ID}
 }
 
 // IsRejection reports whether the row only keeps the reason why a receiver has rejected the effect.
@@ -55,31 +135,8 @@ func (r ParkedRow) IsRejection() bool { return r.ResolvedAt.Equal(r.ParkedAt) }
 
 // The tables of relays.
 var (
-	MarkTable = table.New("relay_marks", func(r *MarkRow) []table.Column {
-		return []table.Column{
-			table.Key("kind", &r.Kind).Max(idBytes),
-			table.Key("at", &r.At),
-			table.Key("owner_key", &r.Owner),
-			table.Key("effect_id", &r.Effect).Max(idBytes),
-		}
-	},
-		table.Index{Name: "relay_marks_at", Columns: "at kind owner_key effect_id"})
-	RelayLeaseTable = table.New("relay_leases", func(r *RelayLeaseRow) []table.Column {
-		return []table.Column{
-			table.Key("owner_key", &r.Owner),
-			table.Required("kind", &r.Kind).Max(idBytes),
-			table.Optional("at", &r.At),
-			table.Required("epoch", &r.Epoch),
-			table.Optional("relay", &r.Relay).Max(idBytes),
-			table.Optional("effect_id", &r.EffectID).Max(idBytes),
-			table.Required("attempts", &r.Attempts),
-			table.Optional("last_error", &r.LastError).Max(relay.MaxErrorBytes),
-			table.Required("given", &r.Given),
-			table.Required("through", &r.Through),
-		}
-	},
-		table.Index{Name: "relay_leases_kind", Columns: "kind at owner_key"},
-		table.Index{Name: "relay_leases_at", Columns: "at owner_key"})
+	TimerTable = table.New("timers", timerColumns, table.Index{Name: "timers_at", Columns: "at kind owner_key effect_id"})
+
 	ParkedTable = table.New("parked_effects", func(r *ParkedRow) []table.Column {
 		return []table.Column{
 			table.Key("owner_key", &r.Owner),
@@ -93,3 +150,12 @@ var (
 	},
 		table.Index{Name: "parked_effects_at", Columns: "parked_at owner_key effect_id", Without: "resolved_at"})
 )
+
+func timerColumns(r *TimerRow) []table.Column {
+	return []table.Column{
+		table.Key("kind", &r.Kind).Max(idBytes),
+		table.Key("at", &r.At),
+		table.Key("owner_key", &r.Owner),
+		table.Key("effect_id", &r.Effect).Max(idBytes),
+	}
+}

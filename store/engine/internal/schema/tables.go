@@ -14,7 +14,7 @@ var tables = withPartitions([]*driver.Table{
 	&EventStoreTable.Table, &DefinitionTable.Table, &SequenceTable.Table, &EventTable.Table, &TagTable.Table, &ClaimTable.Table,
 	&EffectReceiptTable.Table, &ObserverTable.Table, &PartitionTable.Table, &SkipTable.Table, &AnswerTable.Table,
 	&TriggerTable.Table, &QueueTable.Table, &QueueTriggerTable.Table, &OccurrenceTable.Table, &IDTable.Table, &ScheduleTable.Table,
-	&MarkTable.Table, &RelayLeaseTable.Table, &ParkedTable.Table, &PropertyTable.Table, &CheckpointTable.Table, &LatestTable.Table,
+	&TimerTable.Table, &ParkedTable.Table, &PropertyTable.Table, &CheckpointTable.Table, &LatestTable.Table,
 	&EvidenceTable.Table, &RefusedTable.Table, &ClosingTable.Table, &ActTable.Table, &KeyTable.Table,
 	&PagedTable.Table, &PageTable.Table, &UniqueKeyTable.Table,
 	&LetterTable.Table, &LetterPartTable.Table, &FailureTable.Table,
@@ -27,7 +27,8 @@ var tables = withPartitions([]*driver.Table{
 var Children = map[string][]*driver.Table{
 	OwnerTable.Name: {
 		&OutboxTable.Table, &HistoryTable.Table, &SnapshotTable.Table, &InboxTable.Table,
-		&ReceiptTable.Table, &LatestTable.Table, &RelayLeaseTable.Table, &ParkedTable.Table,
+		&ReceiptTable.Table, &LatestTable.Table,
+		&ParkedTable.Table, &ParkedTable.Table, // the first is in the position that relay_leases had
 	},
 	SequenceTable.Name: {&EventTable.Table, &TagTable.Table, &ClaimTable.Table},
 	ObserverTable.Name: {&PartitionTable.Table, &SkipTable.Table},

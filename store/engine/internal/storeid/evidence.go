@@ -54,7 +54,7 @@ func findEvidence(ctx context.Context, db driver.Reader) (evidence, error) {
 		}
 	})
 	if err == nil && !isKeyed {
-		err = table.Each(ctx, db, schema.RelayLeaseTable, func(r schema.RelayLeaseRow) { isKeyed = isKeyed || r.Epoch > 0 })
+		err = table.Each(ctx, db, schema.OwnerTable, func(r schema.OwnerRow) { isKeyed = isKeyed || r.Lease.Epoch > 0 })
 	}
 	if err == nil && !isKeyed && !isLeased {
 		jobs := table.Find(firstJobs, schema.OccurrenceRow{Queue: math.MinInt64})

@@ -56,6 +56,7 @@ type importRun struct {
 	id    []schema.PropertyRow // the store's id and its mark, if the export has them
 
 	batch       []driver.Write // one for each table and kind of change
+	leases      driver.Rows    // of formats 1 to 7; they come after their owners
 	rows, bytes int            // in the batch
 }
 
@@ -159,8 +160,10 @@ func (r *importRun) clear(ctx context.Context, t *driver.Table) error {
 	}
 }
 
-// write commits the writes, unless another run has begun since.
+// write commits the writes and the leases, unless another run has begun since.
 func (r *importRun) write(ctx context.Context, writes ...driver.Write) error {
+	leases := table.Typed(schema.FormerLeaseTable, driver.Read{Query: &schema.FormerLeaseTable.AllRows.Query, Found: r.leases}).Rows()
+	r.leases = driver.Rows{}
 	return r.change(ctx, func(ctx context.Context, tx driver.Tx) error {
 		current, err := txn.ReadProperty(ctx, tx, schema.LockProperty, schema.ImportProperty)
 		if err != nil {
@@ -169,7 +172,10 @@ func (r *importRun) write(ctx context.Context, writes ...driver.Write) error {
 		if current != r.name {
 			return &store.UnusableError{Reason: "another import has taken over this store"}
 		}
-		return tx.Write(ctx, writes...)
+		if err := tx.Write(ctx, writes...); err != nil {
+			return err
+		}
+		return backfill.AdoptLeases(ctx, tx, leases)
 	})
 }
 
@@ -182,12 +188,20 @@ func (r *importRun) add(ctx context.Context, t *driver.Table, row []any) error {
 	if isStoreProperty(t, row, backfill.Property) || isWorker(t, row) { // release 1d212f7b exports these
 		return nil
 	}
-	at := slices.IndexFunc(r.batch, func(w driver.Write) bool { return w.Table == t })
-	if at < 0 {
-		at = len(r.batch)
-		r.batch = append(r.batch, driver.Write{Change: &driver.Change{Kind: driver.Insert, Table: t}, Rows: driver.Rows{Width: len(t.Columns)}})
+	switch t {
+	case &schema.FormerMarkTable.Table: // the backfill needs none
+		return nil
+	case &schema.FormerLeaseTable.Table:
+		r.leases.Width = len(row)
+		copy(r.leases.Add(), row)
+	default:
+		at := slices.IndexFunc(r.batch, func(w driver.Write) bool { return w.Table == t })
+		if at < 0 {
+			at = len(r.batch)
+			r.batch = append(r.batch, driver.Write{Change: &driver.Change{Kind: driver.Insert, Table: t}, Rows: driver.Rows{Width: len(t.Columns)}})
+		}
+		copy(r.batch[at].Add(), row)
 	}
-	copy(r.batch[at].Add(), row)
 	r.rows++
 	r.bytes += driver.BytesOf(row...)
 	if r.rows < importBatchRows && r.bytes <= importBatchBytes {

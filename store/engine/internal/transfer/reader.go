@@ -43,7 +43,7 @@ func newExportReader(r io.Reader) *exportReader {
 		searched = 0
 		return bufio.ScanLines(data, atEOF)
 	})
-	for _, t := range schema.Tables() {
+	for _, t := range append(schema.Tables(), &schema.FormerMarkTable.Table, &schema.FormerLeaseTable.Table) {
 		e.tables[t.Name] = t
 	}
 	return e

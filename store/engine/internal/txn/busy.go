@@ -36,6 +36,9 @@ const (
 //
 // The zero value is ready to use. It is safe for concurrent use.
 type BusyOwners struct {
+	// IsForClaims makes an owner begin anew whenever its lease has changed, because another relay has claimed it then.
+	IsForClaims bool
+
 	mu        sync.Mutex
 	held      map[int64]*heldOwner // by key
 	waits     int                  // that are under way
@@ -47,6 +50,7 @@ type BusyOwners struct {
 type heldOwner struct {
 	since     time.Time
 	position  uint64
+	epoch     uint64
 	polls     int
 	isAwaited bool
 }
@@ -67,8 +71,8 @@ func (b *BusyOwners) Skipped(owners []schema.OwnerRow, wait func(owner int64) (g
 	}
 	now := time.Now()
 	for _, owner := range owners {
-		if b.held[owner.Key] == nil {
-			Put(&b.held, owner.Key, &heldOwner{since: now, position: owner.Position})
+		if h := b.held[owner.Key]; h == nil || b.IsForClaims && !h.isAwaited && h.epoch != owner.Lease.Epoch {
+			Put(&b.held, owner.Key, &heldOwner{since: now, position: owner.Position, epoch: owner.Lease.Epoch})
 		}
 		b.held[owner.Key].polls++
 	}
@@ -85,7 +89,7 @@ func (b *BusyOwners) Skipped(owners []schema.OwnerRow, wait func(owner int64) (g
 		if isStill {
 			b.nextStill = now.Add(stillPause)
 		}
-		*h = heldOwner{since: now, position: owner.Position, isAwaited: true}
+		*h = heldOwner{since: now, position: owner.Position, epoch: h.epoch, isAwaited: true}
 		b.waits++
 		go func() {
 			gotLock := false

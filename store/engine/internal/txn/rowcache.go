@@ -217,6 +217,15 @@ func RememberLaterOwners(r *RowCache, read *table.Read[schema.OwnerRow]) {
 	}
 }
 
+// KeepOwners remembers the whole rows of owners as a transaction has committed them. Otherwise the next commit of each
+// would first fail with the old row.
+func KeepOwners(r *RowCache, owners []schema.OwnerRow) {
+	whole := table.Put(schema.OwnerTable, owners...)
+	for i := range owners {
+		r.Keep(CachedRow{Query: &schema.LockOwner.Query, Row: slices.Clone(whole.Rows.Row(i))})
+	}
+}
+
 // Remember keeps the rows that a query has found.
 func Remember[R any](r *RowCache, read *table.Read[R]) {
 	for row := range slices.Chunk(read.Found.Values, len(read.Table.Columns)) {

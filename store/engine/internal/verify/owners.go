@@ -15,7 +15,7 @@ import (
 func (v *verifier) owners(ctx context.Context, first, last int64) error {
 	history, snapshots, inbox := table.NewScan(schema.HistoryTable, first), table.NewScan(schema.SnapshotTable, first), table.NewScan(schema.InboxTable, first)
 	outbox, receipts, latest := table.NewScan(schema.OutboxTable, first), table.NewScan(schema.ReceiptTable, first), table.NewScan(schema.LatestTable, first)
-	leases, parked, closings := table.NewScan(schema.RelayLeaseTable, first), table.NewScan(schema.ParkedTable, first), table.NewScan(schema.ClosingTable, first)
+	parked, closings := table.NewScan(schema.ParkedTable, first), table.NewScan(schema.ClosingTable, first)
 	return parents(ctx, v, schema.OwnerTable, first, last, func(key int64, o *schema.OwnerRow) error {
 		c := &ownerCheck{verifier: v, OwnerRow: *o, key: key}
 		c.head()
@@ -23,7 +23,7 @@ func (v *verifier) owners(ctx context.Context, first, last int64) error {
 		for _, err := range []error{
 			together(ctx, v, history, key, c.record), together(ctx, v, snapshots, key, c.snapshot), together(ctx, v, inbox, key, c.inbox),
 			together(ctx, v, outbox, key, c.effect), together(ctx, v, receipts, key, c.receipt), together(ctx, v, latest, key, c.latest),
-			together(ctx, v, leases, key, func(t *schema.RelayLeaseRow) { c.lease = *t }), together(ctx, v, parked, key, c.parkedEffect),
+			together(ctx, v, parked, key, c.parkedEffect),
 			together(ctx, v, closings, key, func(r *schema.ClosingRow) { c.closing = r.Closing }),
 		} {
 			if err != nil {
@@ -32,9 +32,6 @@ func (v *verifier) owners(ctx context.Context, first, last int64) error {
 		}
 		if !v.rest {
 			c.end()
-		}
-		if len(v.unmarked) >= table.PageRows {
-			return v.findMarks(ctx)
 		}
 		return nil
 	})
@@ -50,7 +47,7 @@ type ownerCheck struct {
 	effects    int
 	others     int // inbox records and latest values
 	receipts   int
-	lease      schema.RelayLeaseRow
+	hasHolder  bool // a parked message has the position HeldAt
 	closing    durable.Closing
 	isSnapshot bool
 
@@ -124,7 +121,7 @@ func (c *ownerCheck) snapshot(r *schema.RecordRow) {
 	switch {
 	case !c.isSnapshot:
 		c.wrong("snapshot_of_history_owner", ", snapshot", "an owner with a history has no snapshot")
-	case r.Position != c.Position:
+	case r.Position != c.Position && !c.IsReserved(): // formats 1 to 7 have given those a snapshot, which stays as it was
 		c.wrong("snapshot_position", ", snapshot", "it is of position %d, which is not that of the owner", r.Position)
 	}
 	c.noteCommit(r)
@@ -161,7 +158,7 @@ func (c *ownerCheck) end() {
 	switch {
 	case !c.isSnapshot && c.through < c.Position:
 		c.wrong("history_incomplete", "", "the history ends at position %d, and the owner is at %d", c.through, moving(c.Position))
-	case c.isSnapshot && c.snapshots == 0 && c.Position > 0:
+	case c.isSnapshot && c.snapshots == 0 && c.Position > 0 && !c.IsReserved():
 		c.wrong("snapshot_missing", "", "the owner is at position %d", c.Position)
 	}
 	c.messages()

@@ -27,7 +27,7 @@ type violation struct {
 
 // Run returns the violations that are still there at a second look. progress can be nil.
 func Run(ctx context.Context, db driver.Driver, hasOptimists bool, progress func(records int64)) ([]violation, error) {
-	v := &verifier{db: db, hasOptimists: hasOptimists, progress: progress, unmarked: map[int64]string{}}
+	v := &verifier{db: db, hasOptimists: hasOptimists, progress: progress}
 	if progress == nil {
 		v.progress = func(int64) {}
 	}
@@ -69,9 +69,8 @@ type verifier struct {
 
 	hasOptimists bool // claims can raise the bound of a trigger's leases after their commits
 
-	references []reference      // checks that wait for a look-up
-	flows      []pendingFlow    // whose histories are read before the next look-up
-	unmarked   map[int64]string // the ids of owners whose marks must be searched for, by their keys
+	references []reference   // checks that wait for a look-up
+	flows      []pendingFlow // whose histories are read before the next look-up
 
 	blocked map[jobqueue.OrderKey]schema.OccurrenceRow // the first blocked job of each key since the last look-up
 
@@ -129,9 +128,6 @@ func (v *verifier) check(ctx context.Context, part func(ctx context.Context, fir
 		return err
 	}
 	if err := v.resolve(ctx); err != nil {
-		return err
-	}
-	if err := v.findMarks(ctx); err != nil {
 		return err
 	}
 	slices.SortStableFunc(v.found, func(a, b suspect) int { return cmp.Compare(a.key, b.key) })
@@ -194,7 +190,7 @@ func (v *verifier) others(ctx context.Context, _, _ int64) error {
 	if err := each(ctx, v, schema.EffectReceiptTable, v.effectReceipt); err != nil {
 		return err
 	}
-	for _, check := range []func(context.Context) error{v.checkpoints, v.pagedCheckpoints, v.strayPages, v.marks, v.storeID, v.letters, v.strayLetterParts, v.failures, v.limits, v.newJobs, v.labels} {
+	for _, check := range []func(context.Context) error{v.checkpoints, v.pagedCheckpoints, v.strayPages, v.timers, v.storeID, v.letters, v.strayLetterParts, v.failures, v.limits, v.newJobs, v.labels} {
 		if err := check(ctx); err != nil {
 			return err
 		}

@@ -29,6 +29,8 @@ var MessageCases = []suite.Case{
 	messageCase("outlast_an_outage", sendDuringOutage),
 	messageCase("of_concurrent_senders_all_arrive", sendAtOnce, suite.NeedTransactions),
 	messageCase("keep_the_reason_of_a_rejection", rejectMessage, suite.NeedRelayOperations),
+	messageCase("wait_for_a_parked_one_with_their_key", holdKey, suite.NeedOwners, suite.NeedRelayOperations),
+	messageCase("have_receipts", receiveMessages, suite.NeedOwners, suite.NeedRelayOperations, suite.NeedRetention),
 	messageCase("keep_their_first_origin", sendWithOrigins, suite.NeedRelayOperations),
 	messageCase("of_commits_keep_their_origin", commitWithOrigins, suite.NeedOwners, suite.NeedRelayOperations),
 	messageCase("have_owners_that_take_no_commits", commitToKey, suite.NeedOwners, suite.NeedClosing),

@@ -52,6 +52,7 @@ func sendWithOrigins(s *session.Session) {
 	if err != nil || len(page.Parked) != 1 || page.Parked[0].Origin != longest {
 		s.Fatalf("the parked messages are %.300s, want the first one with its origin; %v", deep.Text(page), err)
 	}
+	mustResolve(s, s.Store.SkipParked, "a", "1")
 	mustPublish(s, "a=", "a=")
 	mustHaveOrigins(s, relay.OwnerOfKey("a"), want...)
 }

@@ -35,7 +35,7 @@ var tablesByKind = map[inspect.RecordKind]recordTables{
 	inspect.StepRecords:  {counted: tables(&schema.EffectReceiptTable.Table)},
 	inspect.OutboxRecords: {
 		counted: tables(&schema.OutboxTable.Table),
-		parts:   tables(&schema.ReceiptTable.Table, &schema.MarkTable.Table, &schema.RelayLeaseTable.Table, &schema.ParkedTable.Table),
+		parts:   tables(&schema.ReceiptTable.Table, &schema.TimerTable.Table, &schema.ParkedTable.Table),
 	},
 	inspect.EvidenceRecords: {counted: tables(&schema.EvidenceTable.Table)},
 	inspect.DeadLetterRecords: {

@@ -16,9 +16,94 @@ ALTER TABLE {p}dead_letters ADD COLUMN kind_sum INTEGER /* a hash of the message
 ALTER TABLE {p}dead_letters ADD COLUMN pruning TEXT /* spared if the letter can be replayed at any age, and exposed if it is lost to the watermark of its handler */;
 ALTER TABLE {p}refused_deliveries ADD COLUMN kind_sum INTEGER /* a hash of the message's kind, as in message_ids */;
 
+-- The row of an owner becomes its queue entry and its lease.
+ALTER TABLE {p}owners ADD COLUMN due_kind TEXT /* a colon, and the kind of its first queued effect; null if a relay could publish nothing */;
+ALTER TABLE {p}owners ADD COLUMN due_at INTEGER /* when a relay can claim it: now, after a delay, or when the lease ends. Unix time in µs */;
+ALTER TABLE {p}owners ADD COLUMN epoch INTEGER /* grows with each claim of a relay */;
+ALTER TABLE {p}owners ADD COLUMN relay TEXT /* that holds the lease */;
+ALTER TABLE {p}owners ADD COLUMN effect_id TEXT /* the first effect of the last lease */;
+ALTER TABLE {p}owners ADD COLUMN attempts INTEGER /* to publish that effect */;
+ALTER TABLE {p}owners ADD COLUMN last_error TEXT /* of that effect */;
+ALTER TABLE {p}owners ADD COLUMN given INTEGER /* the last lease has effects up to this position */;
+ALTER TABLE {p}owners ADD COLUMN through INTEGER /* effects up to this position may have been published */;
+ALTER TABLE {p}owners ADD COLUMN held_at INTEGER /* the position of the parked message for which later messages with this key wait */;
+CREATE INDEX {p}owners_due ON {p}owners (due_kind, due_at, owner_key) WHERE due_kind IS NOT NULL AND due_at IS NOT NULL;
+
+-- The leases that are in use keep their attempts. The backfill then fills in due_kind, and the timers.
+UPDATE {p}owners AS w
+SET due_at = l.at, epoch = NULLIF(l.epoch, 0), relay = l.relay, effect_id = l.effect_id, attempts = NULLIF(l.attempts, 0),
+  last_error = l.last_error, given = NULLIF(l.given, 0), through = NULLIF(l.through, 0)
+FROM {p}relay_leases AS l
+WHERE l.owner_key = w.owner_key AND l.at IS NOT NULL AND COALESCE(w.closed, 0) <> 2;
+
+CREATE TABLE {p}timers (
+  -- When delayed effects are due. A relay then queues the effect, and deletes its row here.
+  kind      TEXT NOT NULL, -- of the effect
+  at        INTEGER NOT NULL, -- as not_before in outbox. Unix time in µs
+  owner_key INTEGER NOT NULL,
+  effect_id TEXT NOT NULL,
+  PRIMARY KEY (kind, at, owner_key, effect_id)
+) STRICT, WITHOUT ROWID;
+CREATE INDEX {p}timers_at ON {p}timers (at, kind, owner_key, effect_id);
+
 -- The views keep their columns. They know the kinds of messages, and the ids that pruning has left.
 DROP VIEW IF EXISTS {p}unfinished_work;
 DROP VIEW IF EXISTS {p}handled_messages;
+DROP VIEW IF EXISTS {p}pending_effects;
+DROP VIEW IF EXISTS {p}owner_overview;
+DROP TABLE {p}relay_marks;
+DROP TABLE {p}relay_leases;
+
+CREATE VIEW {p}pending_effects AS
+  -- Effects of owners that are not published yet. Only the first one of an owner is tried; the others wait for it.
+SELECT
+  w.owner_id AS owner,
+  e.effect_id AS effect,
+  e.kind,
+  CASE e.phase WHEN 1 THEN 'queued' WHEN 2 THEN 'delayed' WHEN 3 THEN 'parked' END AS state,
+  strftime('%Y-%m-%d %H:%M:%f', e.committed_at / 1000 / 1e3, 'unixepoch') AS since,
+  strftime('%Y-%m-%d %H:%M:%f', CASE e.phase WHEN 1 THEN w.due_at WHEN 2 THEN e.not_before END / 1000 / 1e3, 'unixepoch') AS next_attempt_at,
+  strftime('%Y-%m-%d %H:%M:%f', k.parked_at / 1000 / 1e3, 'unixepoch') AS parked_at,
+  CASE WHEN e.phase = 1 AND w.effect_id = e.effect_id THEN COALESCE(w.attempts, 0) END AS attempts,
+  CASE WHEN e.phase = 3 THEN k.last_error WHEN e.phase = 1 AND w.effect_id = e.effect_id THEN w.last_error END AS last_error,
+  CASE e.phase WHEN 1 THEN w.relay END AS relay,
+  CASE WHEN e.phase = 1 AND e.accepted_at > w.held_at THEN (
+    SELECT f.effect_id FROM {p}outbox f WHERE f.owner_key = e.owner_key AND f.phase = 3 AND f.accepted_at = w.held_at LIMIT 1
+  ) WHEN e.phase = 1 THEN NULLIF((
+    SELECT f.effect_id FROM {p}outbox f WHERE f.owner_key = e.owner_key AND f.phase = 1 ORDER BY f.accepted_at, f.effect_id LIMIT 1
+  ), e.effect_id) END AS waits_for,
+  CASE WHEN json_valid(CAST(e.bytes AS TEXT)) THEN CAST(e.bytes AS TEXT) END AS payload,
+  CASE WHEN w.owner_id || e.effect_id NOT GLOB '*[^-A-Za-z0-9_.~$&+=:@]*' THEN 'effect/' || w.owner_id || '/' || e.effect_id END AS subject,
+  e.cause,
+  e.tenant,
+  COALESCE(e.has_origin, 0) AS has_origin
+FROM {p}outbox e
+JOIN {p}owners w ON w.owner_key = e.owner_key
+LEFT JOIN {p}parked_effects k ON k.owner_key = e.owner_key AND k.effect_id = e.effect_id AND e.phase = 3
+WHERE e.phase IS NOT NULL;
+
+CREATE VIEW {p}owner_overview AS
+  -- Owners, and who has closed them.
+SELECT
+  w.owner_id AS owner,
+  CASE w.mode WHEN 1 THEN 'event_history' WHEN 2 THEN 'snapshot' END AS mode,
+  CASE w.closed WHEN 1 THEN 'closed' WHEN 2 THEN 'erased' ELSE 'open' END AS state,
+  w.position,
+  w.fence,
+  strftime('%Y-%m-%d %H:%M:%f', COALESCE(
+    CASE w.moved WHEN 2 THEN (SELECT max(e.committed_at) FROM {p}outbox e WHERE e.owner_key = w.owner_key) END,
+    (SELECT h.committed_at FROM {p}history h WHERE h.owner_key = w.owner_key AND h.position = w.position),
+    (SELECT s.committed_at FROM {p}snapshots s WHERE s.owner_key = w.owner_key)
+  ) / 1000 / 1e3, 'unixepoch') AS changed_at,
+  (SELECT count(*) FROM {p}outbox e WHERE e.owner_key = w.owner_key AND e.phase IS NOT NULL) AS pending_effects,
+  strftime('%Y-%m-%d %H:%M:%f', c.closed_at / 1000 / 1e3, 'unixepoch') AS closed_at,
+  c.operator AS closed_by,
+  c.reason AS close_reason,
+  strftime('%Y-%m-%d %H:%M:%f', c.erased_at / 1000 / 1e3, 'unixepoch') AS erased_at,
+  c.erased_by,
+  c.erase_reason
+FROM {p}owners w
+LEFT JOIN {p}closed_owners c ON c.owner_key = w.owner_key;
 
 CREATE VIEW {p}handled_messages AS
   -- Messages that once.Do or an owner has handled. They have a handler or an owner.
@@ -322,6 +407,7 @@ SELECT
   CASE
     WHEN p.state = 'parked' THEN 'an operator must retry or skip it'
     WHEN p.state = 'delayed' AND p.next_attempt_at > strftime('%Y-%m-%d %H:%M:%f', 'now') THEN 'its time has not come'
+    WHEN e.accepted_at > w.held_at THEN 'it waits for the parked message ' || p.waits_for
     WHEN p.waits_for IS NOT NULL THEN 'it waits for effect ' || p.waits_for
     WHEN p.relay IS NOT NULL AND p.next_attempt_at > strftime('%Y-%m-%d %H:%M:%f', 'now') THEN 'relay ' || p.relay || ' publishes it'
     WHEN p.last_error IS NOT NULL THEN 'it has failed, and is tried again'

@@ -1,0 +1,73 @@
+package outbox
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+var moveEffect = table.Setting(&schema.OutboxTable.Table, "phase accepted_at")
+
+// effectWrites are what a transaction does to effects. Its methods change the owner's row only in memory.
+type effectWrites struct {
+	now      time.Time
+	receipts ownerrows.Receipts
+	moved    *table.Write[schema.EffectRow]
+	reasons  []schema.ParkedRow
+}
+
+func newEffectWrites(now time.Time) *effectWrites {
+	return &effectWrites{now: now, receipts: ownerrows.NewReceipts(), moved: table.Update(schema.OutboxTable, moveEffect)}
+}
+
+// end records a relay's receipt. It has the id of its effect, and the owner's current fence.
+func (w *effectWrites) end(owner *schema.OwnerRow, e durable.Effect, result relay.Result) {
+	w.receipts.Add(owner, e, durable.Receipt{
+		ID: e.ID, EffectID: e.ID, Outcome: result.Outcome, RecordedAt: owner.Position, Fence: owner.Fence, Payload: schema.EmptyPayload(),
+	}, w.now)
+	owner.Release(e)
+	if result.Outcome == durable.Rejected && result.Reason != "" { // the row for its reason is resolved from the start
+		reason := repeat.ErrorText(result.Reason, relay.MaxErrorBytes)
+		w.reasons = append(w.reasons, schema.ParkedRow{Owner: owner.Key, Effect: e.ID, ParkedAt: w.now, Error: reason, ResolvedAt: w.now})
+	}
+}
+
+// queue makes a delayed or parked effect a queued one.
+func (w *effectWrites) queue(owner *schema.OwnerRow, e durable.Effect) {
+	w.moved.Add(schema.EffectRow{Owner: owner.Key, Effect: e, Phase: schema.EffectQueued})
+	owner.Release(e)
+}
+
+// park leaves an effect to an operator. A message holds its key meanwhile, unless another one does so already.
+func (w *effectWrites) park(owner *schema.OwnerRow, e durable.Effect, reason string) parkReport {
+	w.moved.Add(schema.EffectRow{Owner: owner.Key, Effect: e, Phase: schema.EffectParked})
+	w.reasons = append(w.reasons, schema.ParkedRow{Owner: owner.Key, Effect: e.ID, ParkedAt: w.now, Error: repeat.ErrorText(reason, relay.MaxErrorBytes)})
+	if owner.HasKey() && owner.HeldAt == 0 {
+		owner.HeldAt = e.AcceptedAt
+	}
+	return parkReport{owner: owner.ID, effect: e.ID, reason: reason, holdsKey: owner.HeldAt == e.AcceptedAt}
+}
+
+// write writes them after some others. The operator who has retried a parked effect before stays recorded.
+func (w *effectWrites) write(ctx context.Context, tx driver.Tx, others ...driver.Write) error {
+	reasons := table.Put(schema.ParkedTable)
+	if len(w.reasons) > 0 {
+		before := table.Find(parkedByID, w.reasons...)
+		if err := tx.Read(ctx, &before.Read); err != nil {
+			return err
+		}
+		earlier := before.Rows()
+		for _, row := range w.reasons {
+			reasons.Add(keepOperator(row, earlier))
+		}
+	}
+	return tx.Write(ctx, slices.Concat(others, w.receipts.Writes(), []driver.Write{w.moved.Write, reasons.Write})...)
+}
