@@ -97,6 +97,7 @@ type waiting struct {
 		OldestSeconds float64 `json:"oldest_seconds"`
 		Parked        int     `json:"parked"`
 		HeldKeys      int     `json:"held_keys,omitzero"`
+		HeldSeconds   float64 `json:"held_seconds,omitzero"`
 		Messages      int     `json:"messages,omitzero"`
 		Failing       int     `json:"failing,omitzero"`
 	} `json:"effects"`
@@ -184,6 +185,7 @@ func (h *health) check(l Limits) {
 	}
 	h.checkAge("tick of a schedule", h.Schedules.OldestSeconds, l.JobAge)
 	h.checkAge("effect", h.Effects.OldestSeconds, l.EffectAge)
+	h.checkAge("outbox message behind a parked one", h.Effects.HeldSeconds, l.EffectAge)
 	h.checkAge("event of an observer or a projection", h.Observers.OldestSeconds, l.Age)
 	h.checkAge("message at a gate", h.Messages.OldestSeconds, l.Age)
 	h.checkAge("erasure", h.Erasures.OldestSeconds, l.Age)
@@ -273,6 +275,7 @@ func (w *waiting) add(p backlog.Place, now time.Time) {
 	case ops.RelayPlace:
 		w.Effects.Parked += p.Stuck
 		w.Effects.HeldKeys += p.HeldKeys
+		w.Effects.HeldSeconds = max(w.Effects.HeldSeconds, Age(now, p.HeldSince))
 		w.Effects.Messages += p.Messages
 		w.Effects.Failing += p.Failing
 		w.Effects.OldestSeconds = max(w.Effects.OldestSeconds, age)

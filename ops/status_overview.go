@@ -91,9 +91,10 @@ type Place struct {
 	SharedLimitSince time.Time `json:"shared_limit_since,omitzero"`
 
 	// These are of a relay. Its Waiting counts keys, and each key can have many messages.
-	Messages int       `json:"messages,omitzero"`  // the outbox messages that are due
-	RetryAt  time.Time `json:"retry_at,omitzero"`  // the first of the next attempts of Failing
-	HeldKeys int       `json:"held_keys,omitzero"` // of Stuck, the parked messages for which later ones with their key wait
+	Messages  int       `json:"messages,omitzero"`   // the outbox messages that are due
+	RetryAt   time.Time `json:"retry_at,omitzero"`   // the first of the next attempts of Failing
+	HeldKeys  int       `json:"held_keys,omitzero"`  // of Stuck, the parked messages for which later ones with their key wait
+	HeldSince time.Time `json:"held_since,omitzero"` // when the oldest of those later ones was sent
 
 	// These are of a trigger whose jobs are flows.
 	Deadlocked int `json:"deadlocked,omitzero"` // of Stuck, see [Item].IsDeadlocked. They are also among Waiting or Later

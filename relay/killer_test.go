@@ -157,7 +157,7 @@ func TestKillerIsParkedAloneAnywhereInItsKey(t *testing.T) {
 					c.send("orders", "a", slices.Insert([]string{"a0", "a1"}, place, "killer")...)
 					c.send("orders", "b", others...)
 					assert.Equal(t, []string{"killer"}, c.outlast())
-					assert.Equal(t, []string{"a0", "a1"}, slices.DeleteFunc(c.order, func(text string) bool { return text[0] != 'a' }))
+					assert.Equal(t, []string{"a0", "a1"}[:place], slices.DeleteFunc(c.order, func(text string) bool { return text[0] != 'a' }))
 					for _, text := range others {
 						assert.Contains(t, c.published, text)
 					}

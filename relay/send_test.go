@@ -72,7 +72,7 @@ func TestBrokerCanBeAwayForADay(t *testing.T) {
 func TestMessageThatCanNeverBeSentIsParked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()
-		require.NoError(t, relay.Send(t.Context(), db, message("a", "too large"), message("a", "next")))
+		require.NoError(t, relay.Send(t.Context(), db, message("a", "too large"), message("a", "held"), message("b", "next")))
 		var got receiver
 		publisher := relay.PublisherFunc(func(ctx context.Context, p relay.Publication) error {
 			if string(p.Effect.Payload.Bytes) == "too large" {
@@ -80,11 +80,15 @@ func TestMessageThatCanNeverBeSentIsParked(t *testing.T) {
 			}
 			return got.Publish(ctx, p)
 		})
-		run(t, relay.New(db, publisher, relay.Options{Logger: silent}), func() bool { return slices.Equal(got.payloads(), []string{"next"}) })
+		ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+		defer stop()
+		require.ErrorIs(t, relay.New(db, publisher, relay.Options{Logger: silent}).Run(ctx), context.DeadlineExceeded)
+		assert.Equal(t, []string{"next"}, got.payloads())
 		page, err := db.ListParked(t.Context(), relay.ListParked{})
 		require.NoError(t, err)
 		require.Len(t, page.Parked, 1)
 		assert.Equal(t, relay.OwnerOfKey("a"), page.Parked[0].Owner)
+		assert.True(t, page.Parked[0].HoldsKey)
 	})
 }
 
@@ -96,6 +100,13 @@ func TestMessageThatKillsEveryRelayIsParked(t *testing.T) {
 		require.Equal(t, "fatal", string(claimOne(t, db).Publications[0].Effect.Payload.Bytes))
 		database.Advance(time.Hour)
 	}
+	claimed, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r"})
+	require.NoError(t, err)
+	require.Empty(t, claimed, "it holds its key")
+	page, err := db.ListParked(t.Context(), relay.ListParked{})
+	require.NoError(t, err)
+	_, err = db.SkipParked(t.Context(), relay.ResolveParked{Owner: page.Parked[0].Owner, EffectID: page.Parked[0].Effect.ID, Operator: "ann"})
+	require.NoError(t, err)
 	assert.Equal(t, "next", string(claimOne(t, db).Publications[0].Effect.Payload.Bytes))
 }
 

@@ -124,8 +124,9 @@ type EffectDetail struct {
 	Retrying     int       // of Pending, those whose last attempt has failed
 	RetryAt      time.Time // the first of their next attempts
 
-	HeldKeys int                 // parked messages that hold their keys
-	Holder   countersign.Subject // the first of them
+	HeldKeys  int                 // parked messages for which later ones with their keys wait
+	HeldSince time.Time           // when the oldest of those later ones was sent
+	Holder    countersign.Subject // the parked message for which it waits
 }
 
 // An ObserverBacklog is what waits for one observer.

@@ -30,6 +30,7 @@ func (e *NotDelayedError) Error() string {
 	why := map[DelayOutcome]string{
 		EffectIsLeased:  "a relay is publishing the effects of its owner",
 		EffectIsBehind:  "it waits for an earlier effect of its owner",
+		EffectIsHeld:    "it waits for a parked message with its key",
 		EffectIsTimer:   "its own time has not come",
 		EffectIsParked:  "it is parked",
 		EffectHasEnded:  "it has a receipt",

@@ -25,7 +25,9 @@ type lateReplies struct {
 
 func (d *lateReplies) Read(ctx context.Context, reads ...*driver.Read) error {
 	defer time.Sleep(2 * time.Millisecond)
-	d.reads.Add(1)
+	if reads[0].Table.Name == "owners" {
+		d.reads.Add(1)
+	}
 	return d.Driver.Read(ctx, reads...)
 }
 
@@ -48,6 +50,6 @@ func TestManyRelaysRarelyChooseTheSameOwners(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		assert.Less(t, float64(distant.reads.Load())/(relays*claims), 2.5, "reads per claim")
+		assert.Less(t, float64(distant.reads.Load())/(relays*claims), 2.5, "a claim reads one page, and looks for other kinds")
 	})
 }

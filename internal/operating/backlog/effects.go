@@ -32,10 +32,11 @@ func relayPlace(b relay.Backlog, detail inspect.EffectDetail) Place {
 		Next:    detail.Next,
 		Error:   b.Error,
 
-		Messages: detail.Pending,
-		Failing:  detail.Retrying,
-		RetryAt:  detail.RetryAt,
-		HeldKeys: detail.HeldKeys,
+		Messages:  detail.Pending,
+		Failing:   detail.Retrying,
+		RetryAt:   detail.RetryAt,
+		HeldKeys:  detail.HeldKeys,
+		HeldSince: detail.HeldSince,
 	}
 	if detail.Holder != "" {
 		p.addNote("later messages with its key wait for the parked %s", detail.Holder)

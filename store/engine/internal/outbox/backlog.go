@@ -1,7 +1,6 @@
 package outbox
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"math"
@@ -163,10 +162,18 @@ func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outbox
 		k.of(timer.Kind).dueTimers++
 		dueTimers++
 	}
-	entries := EntriesOf(parkedOwners.Rows()...)
+	held := slices.DeleteFunc(parkedOwners.Rows(), func(owner schema.OwnerRow) bool { return owner.HeldAt == 0 })
+	behind, err := ReadFirstQueued(ctx, db, held)
+	if err != nil {
+		return false, err
+	}
+	entries := EntriesOf(held...)
 	for row := range parked.Each {
 		if row.Phase == schema.EffectParked { // else somebody has recorded a receipt for it
-			k.of(row.Kind).addParked(row, entries[row.Owner])
+			k.of(row.Kind).Parked++
+		}
+		if next, isWaiting := behind[row.Owner]; isWaiting && entries[row.Owner].HeldAt == row.AcceptedAt {
+			k.of(row.Kind).addHolder(row, next)
 		}
 	}
 	return max(len(leads.owners), dueTimers) == relay.MaxBacklog, nil
@@ -275,13 +282,13 @@ func (b *kindBacklog) addFailed(row schema.EffectRow, lease relayrules.OwnerLeas
 	}
 }
 
-// addParked counts a parked effect. entry is that of its owner.
-func (b *kindBacklog) addParked(row schema.EffectRow, entry schema.QueueEntry) {
-	b.Parked++
-	if entry.HeldAt == row.AcceptedAt {
-		b.heldOwners = append(b.heldOwners, row.Owner)
-		b.detail.HeldKeys++
-		b.holder = cmp.Or(b.holder, schema.EffectKey{Owner: row.Owner, ID: row.ID})
+// addHolder counts a parked message for which others wait. next is the first of them.
+func (b *kindBacklog) addHolder(parked, next schema.EffectRow) {
+	b.heldOwners = append(b.heldOwners, parked.Owner)
+	b.detail.HeldKeys++
+	if b.detail.HeldSince.IsZero() || next.CommittedAt.Before(b.detail.HeldSince) {
+		b.detail.HeldSince = next.CommittedAt
+		b.holder = schema.EffectKey{Owner: parked.Owner, ID: parked.ID}
 	}
 }
 

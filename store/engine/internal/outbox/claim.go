@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"github.com/countersign/countersign/relay"
@@ -122,7 +121,7 @@ func (r *Relays) leaseSome(ctx context.Context, req relay.ClaimEffects, due *due
 // finishClaim follows the commit of a claim.
 func (r *Relays) finishClaim(ctx context.Context, c *effectClaim) {
 	reportParks(ctx, c.request.Logger, c.parks)
-	r.keepOwners(slices.Clone(c.changed)...)
+	r.keepOwners(c.changed...)
 	for i := range c.claimed {
 		c.claimed[i].AskedAt = c.began
 	}

@@ -217,12 +217,16 @@ func RememberLaterOwners(r *RowCache, read *table.Read[schema.OwnerRow]) {
 	}
 }
 
-// KeepOwners remembers the whole rows of owners as a transaction has committed them. Otherwise the next commit of each
-// would first fail with the old row.
-func KeepOwners(r *RowCache, owners []schema.OwnerRow) {
-	whole := table.Put(schema.OwnerTable, owners...)
-	for i := range owners {
-		r.Keep(CachedRow{Query: &schema.LockOwner.Query, Row: slices.Clone(whole.Rows.Row(i))})
+// RefreshOwners updates the cached rows of owners whose queue entries a transaction has changed, unless they have moved
+// since. Otherwise the next commit of each would first fail with the old row.
+func RefreshOwners(r *RowCache, owners []schema.OwnerRow) {
+	for _, owner := range owners {
+		if owner.IsReserved() { // it takes no commits
+			continue
+		}
+		if known, cached := RecallOwner(r, owner.ID); known.Key == owner.Key && known.Position == owner.Position {
+			cached.Refresh(table.Put(schema.OwnerTable, owner).Rows.Row(0))
+		}
 	}
 }
 

@@ -1,0 +1,52 @@
+package console_test
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/observe"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/console"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/memory"
+)
+
+func TestOperatorsLearnForWhichParkedMessageAKeyWaits(t *testing.T) {
+	db, ctx := memory.New(), t.Context()
+	for _, id := range []string{"placed", "cancelled"} {
+		require.NoError(t, relay.Send(ctx, db, relay.Message{Kind: "orders", Key: "42", ID: id}))
+	}
+	claimed, err := db.ClaimEffects(ctx, relay.ClaimEffects{Relay: "r"})
+	require.NoError(t, err)
+	_, err = db.SettleEffects(ctx, relay.SettleEffects{Lease: claimed[0].Lease, Failed: "placed", Error: "too large", Park: true})
+	require.NoError(t, err)
+	subjectOf := func(id string) countersign.Subject {
+		return countersign.NewSubject(countersign.EffectSubject, relay.OwnerOfKey("42"), id)
+	}
+	get := func(h http.Handler) string {
+		w := httptest.NewRecorder()
+		h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil))
+		return w.Body.String()
+	}
+
+	story, err := ops.Show(ctx, db, subjectOf("cancelled"), ops.ShowOptions{})
+	require.NoError(t, err)
+	require.Len(t, story.Items, 2)
+	assert.Contains(t, story.Items[0].Note, "It waits for the parked message "+string(subjectOf("placed")))
+	assert.Contains(t, story.Items[1].Note, "1 more message waits behind it.")
+
+	monitor := observe.New(db, observe.Options{})
+	assert.Contains(t, get(monitor.Handler(observe.Limits{Stuck: true})), "wait for a parked one: 1")
+	assert.Contains(t, get(monitor.Handler(observe.Limits{EffectAge: time.Nanosecond})), "behind a parked one")
+
+	ann := func(*http.Request) (console.Operator, error) { return console.Operator{Name: "ann"}, nil }
+	page, err := console.New(db, console.Options{Authenticate: ann})
+	require.NoError(t, err)
+	assert.Contains(t, get(page), "Later messages with the same key wait for a parked message.")
+}
