@@ -6,8 +6,15 @@ import (
 	"database/sql"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
@@ -15,11 +22,6 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/postgres"
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/stdlib"
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 )
 
 func tables() string { return tablesOf(postgres.Migrations()) }
@@ -30,6 +32,7 @@ func tablesOf(steps []postgres.Migration) string {
 		for _, found := range regexp.MustCompile(`CREATE TABLE (\S+) \(\n`).FindAllStringSubmatch(step.SQL, -1) {
 			all = append(all, found[1])
 		}
+		all = slices.DeleteFunc(all, func(table string) bool { return strings.Contains(step.SQL, "DROP TABLE "+table+";") })
 	}
 	return strings.Join(all, ", ")
 }

@@ -136,10 +136,10 @@ func route(ctx context.Context, tx driver.Tx, effects []schema.EffectRow) error 
 	if err != nil {
 		return err
 	}
-	before := outbox.EntriesOf(owners...)
 	timers := table.Put(schema.TimerTable)
 	for e := range delayed.Each {
-		if _, isLive := before[e.Owner]; isLive && e.Phase == schema.EffectDelayed {
+		isLive := slices.ContainsFunc(owners, func(owner schema.OwnerRow) bool { return owner.Key == e.Owner })
+		if isLive && e.Phase == schema.EffectDelayed {
 			timers.Add(schema.TimerOf(e.Owner, e.Effect))
 		}
 	}
@@ -149,7 +149,8 @@ func route(ctx context.Context, tx driver.Tx, effects []schema.EffectRow) error 
 		if since.After(now) {
 			since = now
 		}
-		if owner.Route(first[owner.Key].Effect, since); owner.QueueEntry != before[owner.Key] {
+		before := owner.QueueEntry
+		if owner.Route(first[owner.Key].Effect, since); owner.QueueEntry != before {
 			entries.Add(owner)
 		}
 	}

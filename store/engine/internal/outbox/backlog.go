@@ -16,14 +16,13 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// hiddenRows is how many owners and timers are read of a kind that the backlog of other kinds hides.
+// hiddenRows is how many owners are read of a kind that the backlog of other kinds hides.
 const hiddenRows = 4
 
 var (
-	ownersOfKind   = table.NewQuery(schema.OwnerTable, "due_kind", "")
-	resolutions    = table.With(parkedByID, table.Show("owner_key effect_id resolved_at"))
-	ownerNames     = table.With(ownerByKey, table.Show("owner_key owner_id"))
-	timerKindAfter = table.NewQuery(schema.TimerTable, "", "kind")
+	ownersOfKind = table.NewQuery(schema.OwnerTable, "due_kind", "")
+	resolutions  = table.With(parkedByID, table.Show("owner_key effect_id resolved_at"))
+	ownerNames   = table.With(ownerByKey, table.Show("owner_key owner_id"))
 )
 
 // outboxLeads are the rows that lead to pending effects. Each of them can be out of date.
@@ -167,21 +166,19 @@ func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outbox
 	if err != nil {
 		return false, err
 	}
-	entries := EntriesOf(held...)
 	for row := range parked.Each {
 		if row.Phase == schema.EffectParked { // else somebody has recorded a receipt for it
 			k.of(row.Kind).Parked++
 		}
-		if next, isWaiting := behind[row.Owner]; isWaiting && entries[row.Owner].HeldAt == row.AcceptedAt {
+		if next, isWaiting := behind[row.Owner]; isWaiting && ownerWithKey(held, row.Owner).HeldAt == row.AcceptedAt {
 			k.of(row.Kind).addHolder(row, next)
 		}
 	}
 	return max(len(leads.owners), dueTimers) == relay.MaxBacklog, nil
 }
 
-// addHidden adds the first owners and due timers of the kinds of which the leads have none.
+// addHidden adds the first owners of the kinds of which the leads have none.
 func (k kindBacklogs) addHidden(ctx context.Context, db driver.Reader, now time.Time) error {
-	isHidden := func(kind string) bool { return k[kind] == nil || k[kind].Owners == 0 }
 	earliest, _, err := new(kindScanner).scan(ctx, db, thoroughScan)
 	if err != nil {
 		return err
@@ -189,30 +186,14 @@ func (k kindBacklogs) addHidden(ctx context.Context, db driver.Reader, now time.
 	owners := table.Find(ownersOfKind)
 	owners.Limit = hiddenRows
 	for kind := range earliest {
-		if isHidden(kind) {
+		if b := k[kind]; b == nil || b.Owners == b.dueTimers {
 			owners.Add(schema.DueCursor(kind, time.Time{}))
 		}
 	}
-	timers := table.Find(timersOfKind, schema.TimerRow{At: math.MinInt64})
-	timers.Limit = hiddenRows
-	if err := db.Read(ctx, &owners.Read, &timers.Read); err != nil {
+	if err := db.Read(ctx, &owners.Read); err != nil {
 		return err
 	}
-	leads := outboxLeads{owners: owners.Rows(), timers: timers.Rows(), now: now}
-	for kind, n := "", 0; n < kindScanReads; n++ {
-		next := table.Find(timerKindAfter, schema.TimerRow{Kind: kind})
-		next.Limit = 1
-		if err := db.Read(ctx, &next.Read); err != nil {
-			return err
-		}
-		if next.Found.Len() == 0 {
-			break
-		}
-		kind = next.Row(0).Kind
-		leads.timers = append(leads.timers, next.Row(0))
-	}
-	leads.timers = slices.DeleteFunc(leads.timers, func(t schema.TimerRow) bool { return t.At > now.UnixMicro() || !isHidden(t.Kind) })
-	_, err = k.follow(ctx, db, leads)
+	_, err = k.follow(ctx, db, outboxLeads{owners: owners.Rows(), now: now})
 	return err
 }
 

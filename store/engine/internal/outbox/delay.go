@@ -45,31 +45,25 @@ func (r *Relays) WakeEffect(ctx context.Context, req relay.WakeEffect) error {
 
 func endDelay(ctx context.Context, tx driver.Tx, owner, id string, act audit.Act) (inspect.DelayResult, error) {
 	unknown := inspect.DelayResult{Outcome: inspect.EffectIsUnknown}
-	locked := table.Find(schema.LockOwner, schema.OwnerRow{ID: owner})
-	if err := tx.Read(ctx, &locked.Read); err != nil || locked.Found.Len() == 0 || locked.Row(0).Closed == schema.OwnerErased {
+	owners, messages, err := lockMessages(ctx, tx, []inspect.EffectRef{{Owner: owner, ID: id}})
+	if err != nil || len(messages) == 0 || owners[0].Closed == schema.OwnerErased {
 		return unknown, err
 	}
-	row := locked.Row(0)
-	effects := table.Find(effectStates, effectOf(row.Key, id))
-	queued := table.Find(queuedStates, schema.EffectRow{Owner: row.Key, Phase: schema.EffectQueued})
-	queued.Limit = 1
-	if err := tx.Read(ctx, &effects.Read, &queued.Read); err != nil || effects.Found.Len() == 0 {
+	first, err := ReadFirstQueued(ctx, tx, owners)
+	if err != nil {
 		return unknown, err
 	}
 	now, err := tx.Now(ctx)
 	if err != nil {
 		return unknown, err
 	}
-	now = eventrules.Microseconds(now)
-	var first string
-	for e := range queued.Each {
-		first = e.ID
-	}
-	result := decideDelay(effects.Row(0), first, row.QueueEntry, now)
+	row := owners[0]
+	result := decideDelay(messages[0].EffectRow, first[row.Key].ID, row.QueueEntry, eventrules.Microseconds(now))
 	if result.Outcome != inspect.DelayEnded {
 		return result, nil
 	}
 	row.Lease.At = now // the attempts stay, so the effect is parked after as many as before
 	tx.Notify(ownerrows.EffectsNotice)
-	return result, tx.Write(ctx, table.Update(schema.OwnerTable, ownerrows.SetQueueEntry, row).Write, acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))
+	entry := table.Update(schema.OwnerTable, ownerrows.SetQueueEntry, row)
+	return result, tx.Write(ctx, entry.Write, acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))
 }

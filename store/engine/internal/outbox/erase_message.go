@@ -3,10 +3,12 @@ package outbox
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
@@ -27,42 +29,35 @@ func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act a
 		return false, err
 	}
 	err = txn.Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
-		found = false
-		locked := table.Find(schema.LockOwner, schema.OwnerRow{ID: owner})
-		if err := tx.Read(ctx, &locked.Read); err != nil || locked.Found.Len() == 0 {
+		_, messages, err := lockMessages(ctx, tx, []inspect.EffectRef{{Owner: owner, ID: id}})
+		if found = len(messages) > 0; err != nil || !found {
 			return err
-		}
-		effects := table.Find(schema.EffectByID, schema.EffectRow{Owner: locked.Row(0).Key, Effect: durable.Effect{ID: id}})
-		if err := tx.Read(ctx, &effects.Read); err != nil || effects.Found.Len() == 0 {
-			return err
-		}
-		found = true
-		message := effects.Row(0)
-		if message.ReceiptID == "" {
-			return &durable.PendingEffectsError{Owner: owner, EffectID: id}
 		}
 		now, err := tx.Now(ctx)
 		if err != nil {
 			return err
 		}
-		deletion := NewDeletion()
-		deletion.Add(message)
-		cleared := clearLastError(locked.Row(0), id)
-		return tx.Write(ctx, append(deletion.Writes(), cleared, acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))...)
+		return deleteLocked(ctx, tx, messages, acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))
 	}, unknownErasure)
 	return found, err
 }
 
 var setLastError = table.Setting(&schema.OwnerTable.Table, "last_error")
 
-// clearLastError returns the write that deletes the error of an erased message from its owner's row. It would stay
-// there until the next message is claimed.
-func clearLastError(owner schema.OwnerRow, id string) driver.Write {
+// deleteLocked deletes messages, or refuses if one is pending.
+func deleteLocked(ctx context.Context, tx driver.Tx, messages []lockedMessage, others ...driver.Write) error {
+	deletion := NewDeletion()
 	cleared := table.Update(schema.OwnerTable, setLastError)
-	if owner.Lease.EffectID == id && owner.Lease.LastError != "" {
-		cleared.Add(schema.OwnerRow{Key: owner.Key})
+	for _, m := range messages {
+		if m.ReceiptID == "" {
+			return &durable.PendingEffectsError{Owner: m.owner.ID, EffectID: m.ID}
+		}
+		deletion.Add(m.EffectRow)
+		if lease := m.owner.Lease; lease.EffectID == m.ID && lease.LastError != "" { // it would stay until the next claim
+			cleared.Add(schema.OwnerRow{Key: m.Owner})
+		}
 	}
-	return cleared.Write
+	return tx.Write(ctx, slices.Concat(deletion.Writes(), others, []driver.Write{cleared.Write})...)
 }
 
 // A Deletion has the writes that delete effects which have receipts.

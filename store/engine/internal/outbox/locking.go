@@ -39,6 +39,7 @@ type claimLocks struct {
 
 	hasWindows bool
 	locked     []schema.OwnerRow
+	isLocked   map[int64]bool
 }
 
 // take begins the transaction, and returns the whole rows that it has locked.
@@ -63,11 +64,11 @@ func (l *claimLocks) take(ctx context.Context, tx driver.Tx) ([]schema.OwnerRow,
 	if err := tx.Read(ctx, all...); err != nil {
 		return nil, err
 	}
-	isLocked := make(map[int64]bool, len(l.candidates))
+	l.isLocked = make(map[int64]bool, len(l.candidates))
 	for _, read := range reads {
 		for row := range read.Each {
-			if !isLocked[row.Key] { // a candidate can have got another kind, and be in its window
-				isLocked[row.Key] = true
+			if !l.isLocked[row.Key] { // a candidate can have got another kind, and be in its window
+				l.isLocked[row.Key] = true
 				l.locked = append(l.locked, row)
 			}
 		}
@@ -117,9 +118,5 @@ func (l *claimLocks) noteConflict() {
 
 // skipped returns the candidates that the transaction has not locked.
 func (l *claimLocks) skipped() []schema.OwnerRow {
-	locked := EntriesOf(l.locked...)
-	return slices.DeleteFunc(slices.Clone(l.candidates), func(owner schema.OwnerRow) bool {
-		_, isLocked := locked[owner.Key]
-		return isLocked
-	})
+	return slices.DeleteFunc(slices.Clone(l.candidates), func(owner schema.OwnerRow) bool { return l.isLocked[owner.Key] })
 }

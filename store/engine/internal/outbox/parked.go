@@ -10,7 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
-	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
@@ -39,12 +39,8 @@ func (r *Relays) resolve(ctx context.Context, req relay.ResolveParked, action st
 	if err := r.check(ctx, req.Check()); err != nil {
 		return relay.Settled{}, err
 	}
-	var refusal error
-	err := r.change(ctx, action+" parked", func(ctx context.Context, tx driver.Tx) (err error) {
-		refusal, err = resolveParked(ctx, tx, req, action)
-		return err
-	})
-	if err = cmp.Or(err, refusal); err != nil {
+	err := r.change(ctx, action+" parked", func(ctx context.Context, tx driver.Tx) error { return resolveParked(ctx, tx, req, action) })
+	if err != nil {
 		return relay.Settled{}, err
 	}
 	r.changed(ownerrows.EffectsNotice)
@@ -52,45 +48,36 @@ func (r *Relays) resolve(ctx context.Context, req relay.ResolveParked, action st
 }
 
 // resolveParked is the body of the transaction.
-func resolveParked(ctx context.Context, tx driver.Tx, req relay.ResolveParked, action string) (refusal, err error) {
+func resolveParked(ctx context.Context, tx driver.Tx, req relay.ResolveParked, action string) error {
 	notParked := &relay.NotParkedError{Owner: req.Owner, EffectID: req.EffectID}
-	locked := table.Find(schema.LockOwner, schema.OwnerRow{ID: req.Owner})
-	locked.Eager = true
-	if err := tx.Read(ctx, &locked.Read); err != nil || locked.Found.Len() == 0 {
-		return notParked, err
+	owners, messages, err := lockMessages(ctx, tx, []inspect.EffectRef{{Owner: req.Owner, ID: req.EffectID}})
+	if err != nil || len(messages) == 0 || messages[0].Phase != schema.EffectParked {
+		return cmp.Or[error](err, notParked)
 	}
-	owner := locked.Row(0)
-	effects := table.Find(effectStates, effectOf(owner.Key, req.EffectID))
-	reasons := table.Find(parkedByID, schema.ParkedRow{Owner: owner.Key, Effect: req.EffectID})
-	taken := table.Find(receiptIDs, schema.ReceiptRow{Owner: owner.Key, Receipt: durable.Receipt{ID: req.EffectID}})
-	if err := tx.Read(ctx, &effects.Read, &reasons.Read, &taken.Read); err != nil {
-		return nil, err
-	}
-	if effects.Found.Len() == 0 || effects.Row(0).Phase != schema.EffectParked || reasons.Found.Len() == 0 {
-		return notParked, nil
+	owner, e := &owners[0], messages[0].Effect
+	reasons := table.Find(parkedByID, schema.ParkedRow{Owner: owner.Key, Effect: e.ID})
+	taken := table.Find(receiptIDs, schema.ReceiptRow{Owner: owner.Key, Receipt: durable.Receipt{ID: e.ID}})
+	if err := tx.Read(ctx, &reasons.Read, &taken.Read); err != nil || reasons.Found.Len() == 0 {
+		return cmp.Or[error](err, notParked)
 	}
 	now, err := tx.Now(ctx)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	e, before := effects.Row(0).Effect, EntriesOf(owner)
-	w := newEffectWrites(eventrules.Microseconds(now))
+	w := newEffectWrites(now)
 	switch {
 	case action == "retry":
-		w.queue(&owner, e)
+		w.queue(owner, e)
 		owner.Lease = owner.Lease.Retry(e)
 	case taken.Found.Len() > 0 && !owner.IsReserved():
-		return &durable.IdentityConflictError{Kind: durable.ReceiptIdentity, Owner: owner.ID, ID: e.ID}, nil
+		return &durable.IdentityConflictError{Kind: durable.ReceiptIdentity, Owner: owner.ID, ID: e.ID}
 	default:
-		w.end(&owner, e, relay.Result{Outcome: durable.Rejected})
+		w.end(owner, e, e.ID, relay.Result{Outcome: durable.Rejected})
 	}
 	reason := reasons.Row(0)
 	reason.Operator, reason.Reason, reason.ResolvedAt = req.Operator, req.Reason, w.now
 	act := acts.Record(w.now, req.Operator, req.Reason, action, countersign.NewSubject(countersign.EffectSubject, owner.ID, e.ID))
-	if err := w.write(ctx, tx, table.Put(schema.ParkedTable, reason).Write, act); err != nil {
-		return nil, err
-	}
-	return nil, Route(ctx, tx, []schema.OwnerRow{owner}, before, w.now)
+	return w.writeAndRoute(ctx, tx, owners, table.Put(schema.ParkedTable, reason).Write, act)
 }
 
 // ListParked implements [relay.Operations].

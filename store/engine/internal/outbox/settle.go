@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
-	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store"
@@ -135,7 +134,7 @@ func settle(ctx context.Context, tx driver.Tx, lock *table.Query[schema.OwnerRow
 	if err != nil {
 		return err
 	}
-	w := newEffectWrites(eventrules.Microseconds(now))
+	w := newEffectWrites(now)
 	for _, s := range all {
 		switch {
 		case s.owner != nil:
@@ -206,7 +205,7 @@ func (s *settlement) decide(w *effectWrites) {
 		case slices.Contains(o.takenIDs, e.ID):
 			park(e, (&durable.IdentityConflictError{Kind: durable.ReceiptIdentity, Owner: o.ID, ID: e.ID}).Error())
 		default:
-			w.end(&o.OwnerRow, e.Effect, result)
+			w.end(&o.OwnerRow, e.Effect, e.ID, result)
 			e.Phase = 0
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 
-	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -31,39 +30,26 @@ func (r *Relays) queueTimers(ctx context.Context, due *dueOwners, req relay.Clai
 	if len(req.Kinds) == 0 {
 		query = timerPage
 	}
-	cursors := slices.Clone(due.timers)
-	for i := range cursors {
-		cursors[i].Effect = "" // so the page begins with that timer
-	}
-	for seen := 0; len(cursors) > 0 && seen < maxCandidates && !hasQueued && err == nil; seen += timersAtOnce {
-		page := table.Find(query, cursors...)
-		page.Limit = timersAtOnce/len(cursors) + 1
-		if err := r.db.Read(ctx, &page.Read); err != nil {
-			return false, err
+	for _, after := range due.timers {
+		after.Effect = "" // so the page begins with that timer
+		for seen := 0; seen < maxCandidates; seen += timersAtOnce {
+			page := table.Find(query, after)
+			page.Limit = timersAtOnce
+			if err := r.db.Read(ctx, &page.Read); err != nil {
+				return false, err
+			}
+			timers := slices.DeleteFunc(page.Rows(), func(t schema.TimerRow) bool { return t.At > due.now.UnixMicro() })
+			isQueued, err := r.queueIfFree(ctx, timers)
+			if _, isBusy := errors.AsType[*store.BusyError](err); err != nil && (!isBusy || req.Wait == 0) {
+				return false, err
+			}
+			if hasQueued = hasQueued || isQueued; isQueued || len(timers) < timersAtOnce {
+				break
+			}
+			after = timers[len(timers)-1]
 		}
-		var timers []schema.TimerRow
-		cursors = nil
-		counts := map[string]int{} // by look-up
-		for timer := range page.Each {
-			if timer.At > due.now.UnixMicro() {
-				continue
-			}
-			timers = append(timers, timer)
-			lookUp := ""
-			if len(req.Kinds) > 0 {
-				lookUp = timer.Kind
-			}
-			if counts[lookUp]++; counts[lookUp] == page.Limit {
-				cursors = append(cursors, timer)
-			}
-		}
-		r.shortcut.noteTimers(timers)
-		hasQueued, err = r.queueIfFree(ctx, timers)
 	}
-	if _, isBusy := errors.AsType[*store.BusyError](err); isBusy && req.Wait > 0 {
-		return false, nil
-	}
-	return hasQueued, err
+	return hasQueued, nil
 }
 
 // queueIfFree queues the timers of the owners that no other transaction holds. It waits in the background for those
@@ -72,20 +58,19 @@ func (r *Relays) queueIfFree(ctx context.Context, timers []schema.TimerRow) (has
 	if len(timers) == 0 {
 		return false, nil
 	}
-	byOwner := map[int64][]schema.TimerRow{}
-	for _, timer := range timers {
-		if !slices.Contains(byOwner[timer.Owner], timer) { // the spans of a shortcut can find one twice
-			byOwner[timer.Owner] = append(byOwner[timer.Owner], timer)
-		}
+	r.shortcut.noteTimers(timers)
+	keys := make([]int64, len(timers))
+	for i, timer := range timers {
+		keys[i] = timer.Owner
 	}
 	var locked, skipped []schema.OwnerRow
 	err = r.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
-		free, err := ownerrows.LockFree(ctx, tx, maps.Keys(byOwner))
+		free, err := ownerrows.LockFree(ctx, tx, slices.Values(keys))
 		if err != nil {
 			return err
 		}
 		others := table.Find(ownerByKey)
-		for key := range byOwner {
+		for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
 			if _, isFree := free[key]; !isFree {
 				others.Add(schema.OwnerRow{Key: key})
 			}
@@ -94,10 +79,7 @@ func (r *Relays) queueIfFree(ctx context.Context, timers []schema.TimerRow) (has
 			return err
 		}
 		locked, skipped = slices.Collect(maps.Values(free)), others.Rows()
-		taken := maps.Clone(byOwner) // with the timers of owners that don't exist
-		for _, owner := range skipped {
-			delete(taken, owner.Key)
-		}
+		taken := slices.DeleteFunc(slices.Clone(timers), func(t schema.TimerRow) bool { return ownerWithKey(skipped, t.Owner) != nil })
 		hasQueued = len(taken) > 0
 		return queueLocked(ctx, tx, locked, taken)
 	})
@@ -110,7 +92,8 @@ func (r *Relays) queueIfFree(ctx context.Context, timers []schema.TimerRow) (has
 	r.keepOwners(locked...)
 	r.busyTimers.Skipped(skipped, func(key int64) bool {
 		err := txn.AwaitOwner(context.Background(), r.db, key, func(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
-			return queueLocked(ctx, tx, []schema.OwnerRow{owner}, map[int64][]schema.TimerRow{key: byOwner[key]})
+			own := slices.DeleteFunc(slices.Clone(timers), func(t schema.TimerRow) bool { return t.Owner != key })
+			return queueLocked(ctx, tx, []schema.OwnerRow{owner}, own)
 		}, unknownClaim)
 		r.changed(ownerrows.EffectsNotice)
 		return err == nil
@@ -119,14 +102,10 @@ func (r *Relays) queueIfFree(ctx context.Context, timers []schema.TimerRow) (has
 }
 
 // queueLocked deletes due timers, queues the effects that are still delayed, and routes their owners.
-func queueLocked(ctx context.Context, tx driver.Tx, owners []schema.OwnerRow, timers map[int64][]schema.TimerRow) error {
+func queueLocked(ctx context.Context, tx driver.Tx, owners []schema.OwnerRow, timers []schema.TimerRow) error {
 	effects := table.Find(effectStates)
-	ended := table.Delete(schema.TimerTable)
-	for _, own := range timers {
-		for _, timer := range own {
-			effects.Add(effectOf(timer.Owner, timer.Effect))
-			ended.Add(timer)
-		}
+	for _, timer := range timers {
+		effects.Add(effectOf(timer.Owner, timer.Effect))
 	}
 	if err := tx.Read(ctx, &effects.Read); err != nil {
 		return err
@@ -135,16 +114,13 @@ func queueLocked(ctx context.Context, tx driver.Tx, owners []schema.OwnerRow, ti
 	if err != nil {
 		return err
 	}
-	w := newEffectWrites(eventrules.Microseconds(now))
+	w := newEffectWrites(now)
 	for e := range effects.Each {
-		i := slices.IndexFunc(owners, func(owner schema.OwnerRow) bool { return owner.Key == e.Owner })
-		isLive := i >= 0 && owners[i].Closed != schema.OwnerErased // the effects of an erased owner may not be deleted yet
-		if isLive && e.Phase == schema.EffectDelayed && slices.Contains(timers[e.Owner], schema.TimerOf(e.Owner, e.Effect)) {
-			w.queue(&owners[i], e.Effect)
+		owner := ownerWithKey(owners, e.Owner)
+		isLive := owner != nil && owner.Closed != schema.OwnerErased // the effects of an erased owner may not be deleted yet
+		if isLive && e.Phase == schema.EffectDelayed && slices.Contains(timers, schema.TimerOf(e.Owner, e.Effect)) {
+			w.queue(owner, e.Effect)
 		}
 	}
-	if err := w.write(ctx, tx, ended.Write); err != nil {
-		return err
-	}
-	return Route(ctx, tx, owners, EntriesOf(owners...), w.now)
+	return w.writeAndRoute(ctx, tx, owners, table.Delete(schema.TimerTable, timers...).Write)
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
@@ -25,13 +26,13 @@ type effectWrites struct {
 }
 
 func newEffectWrites(now time.Time) *effectWrites {
-	return &effectWrites{now: now, receipts: ownerrows.NewReceipts(), moved: table.Update(schema.OutboxTable, moveEffect)}
+	return &effectWrites{now: eventrules.Microseconds(now), receipts: ownerrows.NewReceipts(), moved: table.Update(schema.OutboxTable, moveEffect)}
 }
 
-// end records a relay's receipt. It has the id of its effect, and the owner's current fence.
-func (w *effectWrites) end(owner *schema.OwnerRow, e durable.Effect, result relay.Result) {
+// end records a receipt under the owner's current fence.
+func (w *effectWrites) end(owner *schema.OwnerRow, e durable.Effect, receiptID string, result relay.Result) {
 	w.receipts.Add(owner, e, durable.Receipt{
-		ID: e.ID, EffectID: e.ID, Outcome: result.Outcome, RecordedAt: owner.Position, Fence: owner.Fence, Payload: schema.EmptyPayload(),
+		ID: receiptID, EffectID: e.ID, Outcome: result.Outcome, RecordedAt: owner.Position, Fence: owner.Fence, Payload: schema.EmptyPayload(),
 	}, w.now)
 	owner.Release(e)
 	if result.Outcome == durable.Rejected && result.Reason != "" { // the row for its reason is resolved from the start
@@ -70,4 +71,12 @@ func (w *effectWrites) write(ctx context.Context, tx driver.Tx, others ...driver
 		}
 	}
 	return tx.Write(ctx, slices.Concat(others, w.receipts.Writes(), []driver.Write{w.moved.Write, reasons.Write})...)
+}
+
+// writeAndRoute also stores the queue entries of the locked owners.
+func (w *effectWrites) writeAndRoute(ctx context.Context, tx driver.Tx, owners []schema.OwnerRow, others ...driver.Write) error {
+	if err := w.write(ctx, tx, others...); err != nil {
+		return err
+	}
+	return route(ctx, tx, owners, w.now)
 }

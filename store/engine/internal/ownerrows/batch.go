@@ -49,9 +49,10 @@ type Batch struct {
 type Owner struct {
 	schema.OwnerRow // as it was read; before that, only the id and the key that this process remembers
 	Slice           ownerrules.Slice
-	unread          bool            // the key is known, and the records under it were not read yet
-	snapshot        *durable.Record // the last one that a request writes
-	firstQueued     durable.Effect  // of the effects that requests add, or the zero value
+	Ended           []durable.Effect // its earlier effects for which [Batch.Write] has written receipts
+	unread          bool             // the key is known, and the records under it were not read yet
+	snapshot        *durable.Record  // the last one that a request writes
+	firstQueued     durable.Effect   // of the effects that requests add, or the zero value
 }
 
 // Read locks the owners, and reads the records that the requests touch. It needs a second call
@@ -233,6 +234,7 @@ func (b *Batch) Write(ctx context.Context, tx driver.Tx, now time.Time) error {
 		for id, e := range o.Slice.Effects { // those that were in the outbox before
 			if receipt, isNew := newReceipts[schema.EffectKey{Owner: o.Key, ID: id}]; isNew {
 				effects.receipts.Add(&o.OwnerRow, e, receipt, now)
+				o.Ended = append(o.Ended, e)
 			}
 		}
 	}
