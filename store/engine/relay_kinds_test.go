@@ -56,7 +56,7 @@ func TestClaimBehindABacklogReadsNoMoreIfItGrows(t *testing.T) {
 	assert.Equal(t, rowsBehind(100), rowsBehind(1000))
 }
 
-// One scan covers only some of these kinds, and the next one goes on from there.
+// One walk covers only some of these kinds, and the next one goes on from there.
 func TestClaimsReachEachOfManyKinds(t *testing.T) {
 	db := memory.New().Store
 	limits := map[string]int{}

@@ -43,8 +43,8 @@ func (d *backedUpDriver) Transact(ctx context.Context, body func(context.Context
 func (d *backedUpDriver) Read(ctx context.Context, reads ...*driver.Read) error {
 	err := d.Driver.Read(ctx, reads...)
 	for _, r := range reads {
-		// The scans for new kinds are left out. They get a share of the time, which stands still here.
-		isRange := r.Table.Name == "timers" || r.Index != nil && r.Index.Name == "owners_due" && r.Equal+r.After > 1
+		// The walks that find new kinds are left out. They get a share of the time, which stands still here.
+		isRange := r.Table.Name == "timers" || r.Index != nil && r.Index.Name == "owners_due" && r.Equal > 0
 		if isRange && d.entries[r.Table] != nil {
 			d.scan(ctx, r)
 		}

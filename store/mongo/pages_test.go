@@ -6,8 +6,14 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
@@ -16,10 +22,6 @@ import (
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/event"
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
 // historyTable has a key of two integers, and a column of bytes.
@@ -177,4 +179,32 @@ func TestClaimOfLargeMessagesReadsLittleInVain(t *testing.T) {
 	require.NotEmpty(t, claimed)
 	t.Logf("the server has sent %d bytes for %d messages", meter.bytes.Load(), len(claimed))
 	assert.Less(t, int(meter.bytes.Load()), (len(claimed)+2)*messageBytes)
+}
+
+// Without tickets, they would all lock the same first keys, and the losers would search for the busy ones.
+func TestRelaysTakeDifferentKeys(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	const relays, keys = 4, 2_000
+	var sent commands
+	db := made(t, withoutNotices, sent.monitor)
+	for range keys / 500 {
+		require.NoError(t, relay.Send(t.Context(), db, slices.Repeat([]relay.Message{{Kind: "mail"}}, 500)...))
+	}
+	before := len(sent.names())
+	var leased atomic.Int64
+	var claims sync.WaitGroup
+	for n := range relays {
+		claims.Go(func() {
+			for leased.Load() < keys && !t.Failed() {
+				claimed, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: fmt.Sprint(n), Owners: relay.MaxOwners, Lease: relay.MaxLease})
+				assert.NoError(t, err)
+				leased.Add(int64(len(claimed)))
+			}
+		})
+	}
+	claims.Wait()
+	assert.EqualValues(t, keys, leased.Load())
+	assert.Less(t, len(sent.names())-before, keys/2)
+	t.Logf("%d commands for %d keys", len(sent.names())-before, keys)
 }

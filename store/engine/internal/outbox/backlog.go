@@ -16,13 +16,12 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// hiddenRows is how many owners are read of a kind that the backlog of other kinds hides.
-const hiddenRows = 4
+// hiddenRows is how many owners are read behind a kind whose backlog has filled a page.
+const hiddenRows = 16
 
 var (
-	ownersOfKind = table.NewQuery(schema.OwnerTable, "due_kind", "")
-	resolutions  = table.With(parkedByID, table.Show("owner_key effect_id resolved_at"))
-	ownerNames   = table.With(ownerByKey, table.Show("owner_key owner_id"))
+	resolutions = table.With(parkedByID, table.Show("owner_key effect_id resolved_at"))
+	ownerNames  = table.With(ownerByKey, table.Show("owner_key owner_id"))
 )
 
 // outboxLeads are the rows that lead to pending effects. Each of them can be out of date.
@@ -81,11 +80,6 @@ func readBacklogs(ctx context.Context, db driver.Driver, countsPending bool) (al
 	if err != nil {
 		return nil, err
 	}
-	if isCut {
-		if err := kinds.addHidden(ctx, db, leads.now); err != nil {
-			return nil, err
-		}
-	}
 	if err := kinds.name(ctx, db); err != nil {
 		return nil, err
 	}
@@ -113,8 +107,17 @@ func readLeads(ctx context.Context, db driver.Reader) (outboxLeads, error) {
 	if err := db.Read(ctx, &owners.Read, &timers.Read, &parked.Read); err != nil {
 		return outboxLeads{}, err
 	}
+	due := owners.Rows()
+	for n := 0; n < relay.MaxKinds && owners.Found.Len() == owners.Limit; n++ {
+		owners = table.Find(schema.DueOwnersAfter, behindKind(due[len(due)-1].Kind()))
+		owners.Limit = hiddenRows
+		if err := db.Read(ctx, &owners.Read); err != nil {
+			return outboxLeads{}, err
+		}
+		due = append(due, owners.Rows()...)
+	}
 	now, err := db.Now(ctx)
-	return outboxLeads{owners.Rows(), timers.Rows(), parked.Rows(), now}, err
+	return outboxLeads{due, timers.Rows(), parked.Rows(), now}, err
 }
 
 // follow counts the effects that leads point to, and reports whether more owners can be waiting.
@@ -174,27 +177,7 @@ func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outbox
 			k.of(row.Kind).addHolder(row, next)
 		}
 	}
-	return max(len(leads.owners), dueTimers) == relay.MaxBacklog, nil
-}
-
-// addHidden adds the first owners of the kinds of which the leads have none.
-func (k kindBacklogs) addHidden(ctx context.Context, db driver.Reader, now time.Time) error {
-	earliest, _, err := new(kindScanner).scan(ctx, db, thoroughScan)
-	if err != nil {
-		return err
-	}
-	owners := table.Find(ownersOfKind)
-	owners.Limit = hiddenRows
-	for kind := range earliest {
-		if b := k[kind]; b == nil || b.Owners == b.dueTimers {
-			owners.Add(schema.DueCursor(kind, time.Time{}))
-		}
-	}
-	if err := db.Read(ctx, &owners.Read); err != nil {
-		return err
-	}
-	_, err = k.follow(ctx, db, outboxLeads{owners: owners.Rows(), now: now})
-	return err
+	return max(len(leads.owners), dueTimers) >= relay.MaxBacklog, nil
 }
 
 // name reads the ids of the owners whose effects are reported.

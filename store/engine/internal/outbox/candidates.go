@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/isolation"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -14,12 +14,10 @@ import (
 
 // dueOwners are what a claim has found due, before its transaction. The rows have only the [dueColumns].
 type dueOwners struct {
-	all    map[int64]schema.OwnerRow    // by key
-	byKind map[string][]schema.OwnerRow // the oldest first
-	timers []schema.TimerRow            // the first of each range that has a due one
-
-	takenOver []schema.OwnerRow // those whose leases have lost attempts
-	aside     int               // how many of them were removed from all and byKind
+	all      map[int64]bool               // the keys of byKind and suspects
+	byKind   map[string][]schema.OwnerRow // the oldest first; it has each kind that was seen, also if none of it is due
+	suspects []schema.OwnerRow            // that have a risk, if the claim separates those
+	timers   []schema.TimerRow            // the first of each range that has a due one
 
 	now     time.Time     // the store's, at the last read
 	next    time.Duration // until others are due
@@ -28,41 +26,35 @@ type dueOwners struct {
 	hasLeaseAhead bool // see [clockRepair]
 }
 
-// add adds the rows of a page that are due, and returns their number by kind.
-func (d *dueOwners) add(page []schema.OwnerRow) (counts map[string]int) {
+// add adds the rows that are due, and returns the number of those owners by kind.
+func (d *dueOwners) add(owners []schema.OwnerRow, timers []schema.TimerRow, req relay.ClaimEffects) (counts map[string]int) {
+	for _, timer := range timers {
+		if wait := time.UnixMicro(timer.At).Sub(d.now); wait > 0 {
+			d.next = min(d.next, wait)
+		} else {
+			d.timers = append(d.timers, timer)
+		}
+	}
 	counts = map[string]int{}
-	for _, row := range page {
+	for _, row := range owners {
+		kind := row.Kind()
 		d.hasLeaseAhead = d.hasLeaseAhead || row.Lease.IsAhead(d.now)
 		if !row.IsDue(d.now) {
 			d.next = min(d.next, row.Lease.At.Sub(d.now))
+			txn.Put(&d.byKind, kind, d.byKind[kind])
 			continue
 		}
-		counts[row.Kind()]++
-		if _, isKnown := d.all[row.Key]; isKnown { // two pages can overlap
-			continue
+		counts[kind]++
+		switch risk, _ := lastRiskOf(row, req); {
+		case d.all[row.Key]: // two pages can overlap
+		case req.SeparateSuspects && risk != isolation.Ordinary:
+			d.suspects = append(d.suspects, row)
+		default:
+			txn.Put(&d.byKind, kind, append(d.byKind[kind], row))
 		}
-		txn.Put(&d.all, row.Key, row)
-		txn.Put(&d.byKind, row.Kind(), append(d.byKind[row.Kind()], row))
-		if isTakenOver(row) {
-			d.takenOver = append(d.takenOver, row)
-		}
+		txn.Put(&d.all, row.Key, true)
 	}
 	return counts
-}
-
-func isTakenOver(owner schema.OwnerRow) bool {
-	return owner.Lease.Begin(durable.Effect{ID: owner.Lease.EffectID}).LostAttempts() > 0
-}
-
-// count returns how many owners of a kind were found. Those that were taken over don't count, because they may have to wait.
-func (d *dueOwners) count(kind string) int {
-	n := len(d.byKind[kind])
-	for _, owner := range d.takenOver {
-		if owner.Kind() == kind {
-			n--
-		}
-	}
-	return n
 }
 
 // choose returns the candidates of a claim. With limits, it takes each owner from the kind that has the most room left.

@@ -48,10 +48,7 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		if err != nil {
 			return nil, 0, err
 		}
-		found, err := r.choose(ctx, due, req)
-		if err != nil {
-			return nil, 0, err
-		}
+		found := r.choose(due, req)
 		if len(due.timers) > 0 && (!hasQueuedTimers || len(found) == 0) {
 			if hasQueuedTimers, err = r.queueTimers(ctx, due, req); err != nil {
 				return nil, 0, err
@@ -61,7 +58,7 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 			due.next = min(due.next, lockedPause)
 		}
 		canGrow := due.hasMore && limit < maxCandidates
-		if canGrow && due.aside > spareRows/2 && len(due.all) < req.Owners { // suspects fill the page, and hide other owners
+		if canGrow && len(due.suspects) > spareRows/2 && len(due.all)-len(due.suspects) < req.Owners { // suspects fill the page, and hide other owners
 			limit *= 4
 			continue
 		}
@@ -125,12 +122,4 @@ func (r *Relays) finishClaim(ctx context.Context, c *effectClaim) {
 	for i := range c.claimed {
 		c.claimed[i].AskedAt = c.began
 	}
-}
-
-// choose returns the candidates of a claim.
-func (r *Relays) choose(ctx context.Context, due *dueOwners, req relay.ClaimEffects) ([]schema.OwnerRow, error) {
-	if req.SeparateSuspects {
-		return r.chooseSeparately(ctx, due, req)
-	}
-	return due.choose(req), nil
 }

@@ -44,7 +44,7 @@ type claimLocks struct {
 
 // take begins the transaction, and returns the whole rows that it has locked.
 func (l *claimLocks) take(ctx context.Context, tx driver.Tx) ([]schema.OwnerRow, error) {
-	if optimist, ok := tx.(contended.Optimist); ok && !l.isByKey && l.due.aside == 0 {
+	if optimist, ok := tx.(contended.Optimist); ok && !l.isByKey && len(l.due.suspects) == 0 {
 		optimist.Yield(claimScope)
 		if l.hasTickets = optimist.HasRivals(claimScope); l.hasTickets {
 			optimist.Spread()
@@ -87,7 +87,7 @@ func (l *claimLocks) plan() []*table.Read[schema.OwnerRow] {
 	for _, owner := range l.candidates {
 		kind := owner.Kind()
 		due := l.due.byKind[kind]
-		hasSuspects := l.due.aside > 0 // they would fill a window
+		hasSuspects := len(l.due.suspects) > 0 // they would fill a window
 		switch {
 		case hasWindow[kind]:
 		case l.isByKey || hasSuspects || !l.hasTickets && len(due) <= wanted[kind]:

@@ -2,7 +2,7 @@ package outbox
 
 import (
 	"context"
-	"maps"
+	"iter"
 	"slices"
 	"sync"
 	"time"
@@ -16,8 +16,8 @@ import (
 const (
 	shortestLookAhead = 50 * time.Millisecond // more than the clocks of two processes differ
 
-	// The kinds that a scan has found are used for a while: as long as so many scans take, within these limits.
-	kindScanShare       = 50
+	// The kinds that a walk has found are used for a while: as long as so many walks take, within these limits.
+	walkShare           = 50
 	shortestKindsMemory = 100 * time.Millisecond
 )
 
@@ -33,7 +33,7 @@ type shortcut struct {
 	mu         sync.Mutex
 	timelines  map[dueRange]timeline // of two claims at once the later one wins, which is safe
 	lastFound  time.Time             // when a read has last found something due
-	kinds      []string              // that scans have found
+	kinds      []string              // that walks have found
 	kindsUntil time.Time
 }
 
@@ -73,11 +73,8 @@ type plannedReading struct {
 	before timeline
 }
 
-// begin returns the plan of a read. It is nil if s is.
+// begin returns the plan of a read.
 func (s *shortcut) begin(ctx context.Context, db driver.Reader) (*spanPlan, error) {
-	if s == nil {
-		return nil, nil
-	}
 	now, err := db.Now(ctx)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -136,46 +133,26 @@ func (p *spanPlan) end(owners []schema.OwnerRow, timers []schema.TimerRow) time.
 	return p.lookAhead
 }
 
-// findKinds returns the kinds that may have due rows. A scan steps over the deleted entries of each kind, so its result is reused.
-func (s *shortcut) findKinds(ctx context.Context, db driver.Reader, scanner *kindScanner) ([]string, error) {
-	s.mu.Lock()
-	kinds, until := s.kinds, s.kindsUntil
-	s.mu.Unlock()
-	began := time.Now()
-	if began.Before(until) {
-		return kinds, nil
-	}
-	earliest, _, err := scanner.scan(ctx, db, thoroughScan)
-	if err != nil {
-		return nil, err
-	}
+// knownKinds returns the kinds that walks have found, and whether the last walk is recent enough. A walk steps over the
+// dead entries of each kind, so its result is reused.
+func (s *shortcut) knownKinds() (kinds []string, areFresh bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.addKinds(slices.Collect(maps.Keys(earliest)))
-	s.kindsUntil = time.Now().Add(min(max(kindScanShare*time.Since(began), shortestKindsMemory), longestRecheck))
-	return s.kinds, nil
+	return s.kinds, time.Now().Before(s.kindsUntil)
 }
 
-// noteTimers lets the next claims look at the kinds of timers that were just queued.
-func (s *shortcut) noteTimers(timers []schema.TimerRow) {
+// addKinds takes the kinds that a walk has found, or with a zero walkedAt those of timers that were just queued. The
+// known kinds stay unless they are many, so that their next messages need not wait for a walk.
+func (s *shortcut) addKinds(found iter.Seq[string], walkedAt time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.timelines == nil { // the shortcut is not in use
-		return
-	}
-	kinds := make([]string, len(timers))
-	for i, timer := range timers {
-		kinds[i] = timer.Kind
-	}
-	s.addKinds(kinds)
-}
-
-// addKinds keeps the known kinds unless they are many, so that their next messages need not wait for a scan. The caller
-// holds s.mu.
-func (s *shortcut) addKinds(kinds []string) {
-	if len(s.kinds) <= relay.MaxKinds {
+	kinds := slices.Collect(found)
+	if len(s.kinds) <= relay.MaxKinds || walkedAt.IsZero() {
 		kinds = append(kinds, s.kinds...)
 	}
 	slices.Sort(kinds)
 	s.kinds = slices.Compact(kinds)
+	if !walkedAt.IsZero() {
+		s.kindsUntil = time.Now().Add(min(max(walkShare*time.Since(walkedAt), shortestKindsMemory), longestRecheck))
+	}
 }

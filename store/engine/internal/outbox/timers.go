@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -58,19 +59,19 @@ func (r *Relays) queueIfFree(ctx context.Context, timers []schema.TimerRow) (has
 	if len(timers) == 0 {
 		return false, nil
 	}
-	r.shortcut.noteTimers(timers)
-	keys := make([]int64, len(timers))
-	for i, timer := range timers {
-		keys[i] = timer.Owner
+	keys, kinds := map[int64]bool{}, map[string]bool{}
+	for _, timer := range timers {
+		keys[timer.Owner], kinds[timer.Kind] = true, true
 	}
+	r.shortcut.addKinds(maps.Keys(kinds), time.Time{})
 	var locked, skipped []schema.OwnerRow
 	err = r.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
-		free, err := ownerrows.LockFree(ctx, tx, slices.Values(keys))
+		free, err := ownerrows.LockFree(ctx, tx, maps.Keys(keys))
 		if err != nil {
 			return err
 		}
 		others := table.Find(ownerByKey)
-		for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
+		for key := range keys {
 			if _, isFree := free[key]; !isFree {
 				others.Add(schema.OwnerRow{Key: key})
 			}
