@@ -2,7 +2,6 @@ package relay
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -15,10 +14,11 @@ import (
 // databasePause is how long an owner waits after the database has refused a transaction.
 const databasePause = time.Second
 
-// settle records what has become of the effects, and ends the lease. It tries at least once, and then until the
-// lease has ended.
-func (t *task) settle(results []Result, failed Publication, failure error) {
-	req := SettleEffects{Lease: t.Lease, Results: results, Logger: t.o.Logger}
+// settle has the results and the failure stored, which ends the task. It does not wait for that. failed is nil if
+// failure is.
+func (t *task) settle(failed *Publication, failure error) {
+	t.outcome = t.request()
+	req := &t.outcome
 	_, busy := errors.AsType[*databaseError](failure)
 	hasLimit := t.o.AttemptLimit > 0 && !reserved.IsOwner(t.Owner)
 	switch {
@@ -28,35 +28,21 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 		_ = runner.Sleep(t.ctx, databasePause)
 		req.Interrupted = failed.Effect.ID
 	case t.hasOutlastedCall(failed) && !hasLimit: // with a limit, short calls alone could park a healthy effect
-		t.fail(&req, failed, fmt.Errorf("it was cut off at the deadline of Service.RunDue: %w", failure))
+		t.fail(req, failed, fmt.Errorf("it was cut off at the deadline of Service.RunDue: %w", failure))
 	case t.ctx.Err() != nil: // the publisher is not to blame
 		req.Interrupted = failed.Effect.ID
 	default:
 		req.Park = runner.IsNever(failure) || hasLimit && failed.Attempt >= t.o.AttemptLimit
-		t.fail(&req, failed, failure)
+		t.fail(req, failed, failure)
 	}
-	gathered := t.settling.enter()
-	defer t.settling.leave()
-	t.bulkhead.release(t.place)
-	select {
-	case <-gathered:
-	case <-t.stopping:
-	}
-	retry := runner.Retry{AttemptTimeout: max(t.o.Lease/4, time.Second), FinishPause: true}
 	if req.Park {
 		req.Logger = t.logContext.Bind(t.o.Logger)
 	}
-	err := retry.Do(t.ctx, func(ctx context.Context) error {
-		_, err := t.store.SettleEffects(ctx, req)
-		return err
-	})
-	if err != nil {
-		t.log.WarnContext(t.ctx, "relay: the lease has ended, so what was published may be published again", "error", err)
-	}
+	t.settling.add(t)
 }
 
 // fail makes req count a failed attempt, and logs that.
-func (t *task) fail(req *SettleEffects, failed Publication, failure error) {
+func (t *task) fail(req *SettleEffects, failed *Publication, failure error) {
 	req.Failed = failed.Effect.ID
 	req.Error = cmp.Or(errtext.WithoutURLSecrets(failure), "an error without a text")
 	req.RetryAfter = retryAfter(failure)
@@ -66,6 +52,6 @@ func (t *task) fail(req *SettleEffects, failed Publication, failure error) {
 // hasOutlastedCall reports whether the deadline of a drain has cut off a publication that had the whole call. The next
 // call would cut it off again, before its Timeout can end it. A publication that began later only shows that there is
 // a backlog.
-func (t *task) hasOutlastedCall(p Publication) bool {
+func (t *task) hasOutlastedCall(p *Publication) bool {
 	return t.part != nil && t.part.IsOutOfTime() && t.isOfFirstClaim && p.ID == t.Publications[0].ID
 }

@@ -2,8 +2,13 @@ package relay
 
 import (
 	"context"
+	"slices"
 	"sync"
+	"sync/atomic"
+	"time"
 
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 )
 
@@ -12,69 +17,121 @@ const (
 	maxSettling = 2 * MaxOwners // with so many unfinished settlements, a relay claims nothing
 )
 
-// settling has the tasks that have freed their places, and whose results are not stored yet. It lets them reach the store
-// in groups. It also limits them: claims are faster than receipts, so a relay would otherwise take a whole backlog into
-// memory. It is safe for concurrent use.
+// A groupStore is the port of a store that is built on the engine.
+type groupStore interface {
+	// SettleManyEffects carries out the requests in one transaction, which waits for no lock. Each has its own verdict.
+	SettleManyEffects(ctx context.Context, all []SettleEffects) (verdicts []error, err error)
+}
+
+// settling has the tasks that have freed their places, and whose results are not stored yet. It stores them in groups.
+// It also limits them: claims can be faster than receipts, so a relay would otherwise take a whole backlog into memory.
+// It is safe for concurrent use.
 type settling struct {
-	left chan struct{} // has a value after a task has left
+	run   *run
+	store groupStore    // nil for an adapter, and for a wrapper, which must see each settlement
+	turn  chan struct{} // has a value while a group is in the store, so that a slow one needs no more connections
+	left  chan struct{} // has a value after a task has left
+	tasks atomic.Int64
 
 	mu    sync.Mutex
-	tasks int
-	group *settlementGroup // that still takes tasks, or nil
+	group []*task       // that still takes tasks
+	full  chan struct{} // of that group
 }
 
-type settlementGroup struct {
-	tasks    int
-	gathered chan struct{}
-	timer    *timer.Timer
+func newSettling(r *run) *settling {
+	store, _ := port.OfBackend(r.store).(groupStore)
+	return &settling{run: r, store: store, turn: make(chan struct{}, 1), left: make(chan struct{}, 1)}
 }
 
-func newSettling() *settling { return &settling{left: make(chan struct{}, 1)} }
-
-// enter adds a task, which must call leave later. The channel is closed when the task should go to the store.
-func (s *settling) enter() <-chan struct{} {
+// add frees the place of a task, and ends the task when its outcome is stored.
+func (s *settling) add(t *task) {
+	s.tasks.Add(1)
+	t.bulkhead.release(t.place)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.group == nil {
-		opened := &settlementGroup{gathered: make(chan struct{})}
-		opened.timer = timer.AfterFunc(gathering, func() {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			s.closeGroup(opened)
-		})
-		s.group = opened
+	s.group = append(s.group, t)
+	switch len(s.group) {
+	case 1:
+		s.full = make(chan struct{})
+		go s.gather(s.full)
+	case fullGroup:
+		close(s.full)
 	}
+}
+
+// gather waits for more tasks, and settles the group. A relay that stops waits neither for them nor for its turn.
+func (s *settling) gather(full <-chan struct{}) {
+	due, stopTimer := timer.Start(gathering)
+	select {
+	case <-due:
+	case <-full:
+	case <-s.run.stopping:
+	}
+	stopTimer()
+	select {
+	case s.turn <- struct{}{}:
+		defer func() { <-s.turn }()
+	case <-s.run.stopping:
+	}
+	s.mu.Lock()
 	group := s.group
-	group.tasks++
-	s.tasks++
-	if group.tasks == fullGroup {
-		s.closeGroup(group)
-	}
-	return group.gathered
-}
-
-// closeGroup does nothing if the group is closed already. The caller holds s.mu.
-func (s *settling) closeGroup(group *settlementGroup) {
-	if s.group == group {
-		s.group = nil
-		group.timer.Stop()
-		close(group.gathered)
+	s.group = nil
+	s.mu.Unlock()
+	for some := range slices.Chunk(group, maxSettling) {
+		verdicts := s.settleTogether(some)
+		for i, t := range some {
+			if verdicts != nil && (verdicts[i] == nil || runner.IsFinal(verdicts[i])) {
+				s.leave(t, verdicts[i])
+			} else {
+				go s.settleAlone(t) // it may have to wait for a sender's lock
+			}
+		}
 	}
 }
 
-func (s *settling) leave() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.tasks--
+// settleTogether returns nil unless the store has given a verdict for each task.
+func (s *settling) settleTogether(tasks []*task) (verdicts []error) {
+	if s.store == nil || s.run.isStopping() {
+		return nil
+	}
+	all := make([]SettleEffects, len(tasks))
+	for i, t := range tasks {
+		all[i] = t.outcome
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.run.ctx), s.attemptTimeout())
+	defer cancel()
+	verdicts, _ = s.store.SettleManyEffects(ctx, all) // after an error each task tries alone, and reports its own
+	return verdicts
+}
+
+// settleAlone tries at least once, and then until the lease has ended.
+func (s *settling) settleAlone(t *task) {
+	retry := runner.Retry{AttemptTimeout: s.attemptTimeout(), FinishPause: true}
+	s.leave(t, retry.Do(t.ctx, func(ctx context.Context) error {
+		_, err := t.store.SettleEffects(ctx, t.outcome)
+		return err
+	}))
+}
+
+func (s *settling) attemptTimeout() time.Duration { return max(s.run.o.Lease/4, time.Second) }
+
+// leave ends a task. err is that of its settlement.
+func (s *settling) leave(t *task, err error) {
+	if err != nil {
+		const text = "relay: the lease has ended, so what was published may be published again"
+		t.o.Logger.WarnContext(t.ctx, text, "owner", t.Owner, "error", err)
+	}
+	s.tasks.Add(-1)
 	select {
 	case s.left <- struct{}{}:
 	default:
 	}
+	t.end()
 }
 
 // awaitRoom waits until a relay may claim more owners. It returns false if ctx ends first. Only one goroutine may call it.
 func (s *settling) awaitRoom(ctx context.Context) bool {
-	for s.isFull() {
+	for s.tasks.Load() >= maxSettling {
 		select {
 		case <-s.left:
 		case <-ctx.Done():
@@ -82,10 +139,4 @@ func (s *settling) awaitRoom(ctx context.Context) bool {
 		}
 	}
 	return true
-}
-
-func (s *settling) isFull() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.tasks >= maxSettling
 }

@@ -18,14 +18,14 @@ import (
 	"github.com/countersign/countersign/internal/telemetry"
 )
 
-// A task publishes the effects of an owner that a relay has claimed.
+// A task publishes the effects of an owner that a relay has claimed. It ends with [task.settle] or [task.end].
 type task struct {
 	*run
 	Claimed
-	ctx   context.Context // of the publications: it ends with the lease
-	lease *runner.Lease
-	place *place // nil if the relay has no room for the owner
-	log   *slog.Logger
+	lease  lease
+	ctx    context.Context // of the publications: it ends with the owner's lease
+	cancel context.CancelCauseFunc
+	place  *place // nil if the relay has no room for the owner
 
 	logContext logging.Context // the context of the latest publication, for the lines about it
 
@@ -33,88 +33,64 @@ type task struct {
 
 	mu      sync.Mutex
 	results []Result // that are not recorded yet
+
+	outcome SettleEffects // set by [task.settle]
 }
 
-func (r *run) hold(c Claimed, p *place, isOfFirstClaim bool) {
-	t := &task{run: r, Claimed: c, place: p, isOfFirstClaim: isOfFirstClaim, log: r.o.Logger.With("owner", c.Owner)}
-	t.ctx, t.lease = runner.Hold(r.ctx, c.AskedAt, runner.Terms{
-		Length:  r.o.Lease,
-		Renew:   t.renew,
-		Expired: func(err error) error { return &LeaseExpiredError{Owner: t.Owner, Err: err} },
-	})
-	// The runtime keeps the stopped timers of the lease for a while, and with them the task. The relay no longer counts
-	// its payloads by then, so they must not stay in memory.
-	defer func() { t.Publications = nil }()
-	defer t.logContext.Clear()
-	defer r.bulkhead.release(p)
-	defer t.lease.Close()
-	if p == nil {
-		t.settle(nil, Publication{}, nil)
-		return
-	}
-	r.publish(t)
-}
-
-// isStopped reports whether no other publication should begin.
-func (t *task) isStopped() bool {
+// start hands a task to a goroutine that has none, or else to a new one. These stay until the run ends, so that their
+// stacks have to grow only once.
+func (r *run) start(t *task) {
 	select {
-	case <-t.stopping:
-		return true
+	case r.idle <- t:
 	default:
-		return t.lease.Ready(t.ctx) != nil
+		go func() {
+			for ; t != nil; t = <-r.idle {
+				r.publish(t)
+			}
+		}()
 	}
 }
 
-// renew renews the lease, and records what was published until now.
-func (t *task) renew(ctx context.Context) error {
-	t.mu.Lock()
-	results := t.results
-	t.mu.Unlock()
-	_, err := t.store.SettleEffects(ctx, SettleEffects{Lease: t.Lease, Results: results, Renew: t.o.Lease, Logger: t.o.Logger})
-	if err == nil {
-		t.mu.Lock()
-		t.results = t.results[len(results):]
-		t.mu.Unlock()
-	}
-	return err
+// end frees all that the task holds.
+func (t *task) end() {
+	t.leaveLease()
+	t.logContext.Clear()
+	t.bulkhead.release(t.place)
+	t.heldBytes.Add(-t.payloadBytes())
+	t.Publications = nil // the claim's timer still refers to the task
+	t.part.EndTask()
+	t.tasks.Done()
 }
 
 // publishAll publishes the effects one after another. The first failure ends that.
-func (t *task) publishAll(publish func(ctx context.Context, p Publication) error) {
-	var failed Publication
-	var failure error
-	for i, p := range t.Publications {
-		if t.isStopped() {
-			break
-		}
-		proceeds := i == 0 || t.bulkhead.proceed(t.place, p.Effect.Kind)
-		if !proceeds {
+func (t *task) publishAll(publish PublisherFunc) {
+	for i := range t.Publications {
+		p := &t.Publications[i]
+		if t.isStopped() || i > 0 && !t.bulkhead.proceed(t.place, p.Effect.Kind) {
 			break
 		}
 		began := time.Now()
-		result, err := t.attempt(p, publish)
-		t.bulkhead.record(t.place, time.Since(began), err)
-		if err != nil {
-			failed = p
-			failure = err
-			break
+		fail := func(err error) {
+			t.bulkhead.record(t.place, time.Since(began), err)
+			t.settle(p, err)
 		}
-		t.logRejection(result)
-		t.mu.Lock()
-		t.results = append(t.results, result)
-		t.mu.Unlock()
+		result, err := t.attempt(*p, publish, fail)
+		if err != nil {
+			fail(err)
+			return
+		}
+		t.bulkhead.record(t.place, time.Since(began), nil)
+		t.addResult(result)
 	}
-	t.mu.Lock()
-	results := t.results // a renewal can record them, too, which changes nothing
-	t.mu.Unlock()
-	t.settle(results, failed, failure)
+	t.settle(nil, nil)
 }
 
-// attempt publishes an effect, and returns how that has ended.
-func (t *task) attempt(p Publication, publish func(ctx context.Context, p Publication) error) (Result, error) {
-	var known durable.Outcome // is read only after the publisher has returned
-	t.logContext.Set(t.ctx)   // a look-up can fail before the publisher is called
-	err := runner.CallAside(t.ctx, t.o.Timeout, func(ctx context.Context) (err error) {
+// attempt publishes an effect, and returns how that has ended. If the publisher keeps or ends the goroutine, attempt
+// does not return, and another goroutine continues the task with takeOver.
+func (t *task) attempt(p Publication, publish PublisherFunc, takeOver func(err error)) (Result, error) {
+	var known durable.Outcome
+	t.logContext.Set(t.ctx) // a look-up can fail before the publisher is called
+	err := runner.CallOrHandOver(t.ctx, t.o.Timeout, takeOver, func(ctx context.Context) (err error) {
 		if p.Repeated && t.o.Lookup != nil {
 			if known, err = t.o.Lookup(ctx, p); err != nil || known != "" {
 				return err
@@ -122,9 +98,6 @@ func (t *task) attempt(p Publication, publish func(ctx context.Context, p Public
 		}
 		return t.call(ctx, p, publish)
 	})
-	if errors.Is(err, runner.ErrStuck) {
-		return Result{}, err
-	}
 	if known != "" && known != durable.Applied && known != durable.Rejected {
 		return Result{}, fmt.Errorf("the look-up returned the outcome %.40q", string(known))
 	}
@@ -135,7 +108,7 @@ func (t *task) attempt(p Publication, publish func(ctx context.Context, p Public
 }
 
 // call calls a publisher with the effect's trace and label, and with the effect as the cause of what it records.
-func (t *task) call(ctx context.Context, p Publication, publish func(ctx context.Context, p Publication) error) error {
+func (t *task) call(ctx context.Context, p Publication, publish PublisherFunc) error {
 	ctx = countersign.WithCause(ctx, t.subject(p.Effect.ID))
 	if t.part != nil && t.part.Own.HasMessage(p.Effect.Kind, t.Owner, p.Effect.ID) {
 		ctx = runner.WithOwnWork(ctx, &t.part.Own)
@@ -150,13 +123,24 @@ func (t *task) call(ctx context.Context, p Publication, publish func(ctx context
 
 // logOf returns the logger for lines about the effect of the latest attempt.
 func (t *task) logOf(effect string) *slog.Logger {
-	return t.logContext.Bind(t.log).With("subject", t.subject(effect))
+	return t.logContext.Bind(t.o.Logger).With("owner", t.Owner, "subject", t.subject(effect))
 }
 
-func (t *task) logRejection(r Result) {
+// addResult keeps a result for the next renewal or the settlement.
+func (t *task) addResult(r Result) {
 	if r.Outcome == durable.Rejected {
 		t.logOf(r.EffectID).Warn("relay: an effect was rejected", "error", r.Reason)
 	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.results = append(t.results, r)
+}
+
+// request returns the settlement of the results that are not recorded yet. Recording one twice changes nothing.
+func (t *task) request() SettleEffects {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return SettleEffects{Lease: t.Lease, Results: t.results, Logger: t.o.Logger}
 }
 
 func (t *task) subject(effect string) countersign.Subject {

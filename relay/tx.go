@@ -60,7 +60,7 @@ func NewTx[T Store](s TxStore[T], publish func(ctx context.Context, tx T, p Publ
 }
 
 // publishEach publishes the effects of one transaction, each with its own cause and trace. ctx has those of the last one.
-func (t *task) publishEach(ctx context.Context, some []Publication, publish func(ctx context.Context, p Publication) error) error {
+func (t *task) publishEach(ctx context.Context, some []Publication, publish PublisherFunc) error {
 	last := len(some) - 1
 	for _, p := range some[:last] {
 		if err := t.call(ctx, p, publish); err != nil {
@@ -78,33 +78,35 @@ func (e *databaseError) Error() string { return e.err.Error() }
 // publishTogether publishes the effects in one transaction. If that fails, it publishes them one by one, to find
 // out which one is to blame.
 func (t *task) publishTogether(together func(ctx context.Context, t *task, some []Publication, settle SettleEffects) error) {
-	publish := func(some []Publication, renew time.Duration) (Result, error) {
+	publish := func(some []Publication, renew time.Duration, takeOver func(err error)) (Result, error) {
 		req := SettleEffects{Lease: t.Lease, Renew: renew, Logger: t.o.Logger}
 		for _, p := range some {
 			req.Results = append(req.Results, Result{EffectID: p.Effect.ID, Outcome: durable.Applied})
 		}
-		return t.attempt(some[len(some)-1], func(ctx context.Context, _ Publication) error { return together(ctx, t, some, req) })
+		inTx := func(ctx context.Context, _ Publication) error { return together(ctx, t, some, req) }
+		return t.attempt(some[len(some)-1], inTx, takeOver)
+	}
+	oneByOne := func(error) {
+		for _, p := range t.Publications {
+			if t.isStopped() {
+				break
+			}
+			result, err := publish([]Publication{p}, t.o.Lease, func(err error) { t.settle(&p, err) })
+			if err != nil {
+				t.settle(&p, err)
+				return
+			}
+			if result.Outcome == durable.Rejected { // its transaction was rolled back
+				t.addResult(result)
+			}
+		}
+		t.settle(nil, nil)
 	}
 	if !t.isStopped() {
-		result, err := publish(t.Publications, 0)
-		if err == nil && result.Outcome == durable.Applied {
+		if result, err := publish(t.Publications, 0, oneByOne); err == nil && result.Outcome == durable.Applied {
+			t.end()
 			return
 		}
 	}
-	var results []Result
-	for _, p := range t.Publications {
-		if t.isStopped() {
-			break
-		}
-		result, err := publish([]Publication{p}, t.o.Lease)
-		if err != nil {
-			t.settle(results, p, err)
-			return
-		}
-		if result.Outcome == durable.Rejected { // its transaction was rolled back
-			t.logRejection(result)
-			results = append(results, result)
-		}
-	}
-	t.settle(results, Publication{}, nil)
+	oneByOne(nil)
 }

@@ -3,6 +3,7 @@ package runner
 import (
 	"context"
 	"math"
+	"runtime"
 	"sync/atomic"
 	"time"
 
@@ -55,4 +56,27 @@ func CallAside(ctx context.Context, limit time.Duration, handler func(ctx contex
 	stop := Watchdog(ctx, limit, asideGrace, func() { ended <- ErrStuck })
 	defer stop()
 	return <-ended
+}
+
+// CallOrHandOver is like [CallAside], but needs no goroutine for a handler that returns in time. If the handler is stuck
+// or ends its goroutine, CallOrHandOver never returns, and takeOver gets the error in another goroutine.
+func CallOrHandOver(
+	ctx context.Context, limit time.Duration, takeOver func(err error), handler func(ctx context.Context) error,
+) (err error) {
+	var isDecided atomic.Bool
+	handOver := func(err error) {
+		if !isDecided.Swap(true) {
+			go takeOver(err)
+		}
+	}
+	stop := Watchdog(ctx, limit, asideGrace, func() { handOver(ErrStuck) })
+	defer func() {
+		stop()
+		handOver(err) // after runtime.Goexit
+	}()
+	Call(ctx, limit, &err, handler)
+	if isDecided.Swap(true) {
+		runtime.Goexit()
+	}
+	return err
 }
