@@ -95,47 +95,34 @@ func sendOrders(b *testing.B, db relay.Store, n int) {
 	})
 }
 
-// receipts counts the effects that got their receipt, and closes done after a number of them.
-type receipts struct {
-	relay.Store
-	left atomic.Int64
-	done chan struct{}
-}
-
-func (r *receipts) SettleEffects(ctx context.Context, req relay.SettleEffects) (relay.Settled, error) {
-	s, err := r.Store.SettleEffects(ctx, req)
-	if n := int64(len(req.Results)); err == nil && n > 0 {
-		if left := r.left.Add(-n); left <= 0 && left+n > 0 {
-			close(r.done)
-		}
-	}
-	return s, err
-}
-
 func succeed(context.Context, relay.Publication) error { return nil }
 
 // relayEffects runs a relay until n effects are published and have their receipts, and commit at the same time.
 func relayEffects(b *testing.B, db relay.Store, n int, publish relay.PublisherFunc, commit func()) time.Duration {
 	b.Helper()
-	r := &receipts{Store: db, done: make(chan struct{})}
-	r.left.Store(int64(n))
 	ctx, stop := context.WithCancel(b.Context())
+	defer stop()
+	var published atomic.Int64
+	counted := relay.PublisherFunc(func(ctx context.Context, p relay.Publication) error {
+		err := publish(ctx, p)
+		if err == nil && published.Add(1) == int64(n) {
+			stop()
+		}
+		return err
+	})
 	ended := make(chan error, 1)
 	began := time.Now()
-	go func() {
-		ended <- relay.New(r, publish, relay.Options{}).Run(ctx)
+	go func() { // Run returns when the receipts are stored, and does not wait for a publication that hangs
+		ended <- relay.New(db, counted, relay.Options{StopTimeout: time.Nanosecond}).Run(ctx)
 	}()
 	commit()
 	if b.Failed() {
 		b.FailNow()
 	}
-	<-r.done
-	took := time.Since(began)
-	stop()
 	if err := <-ended; !errors.Is(err, context.Canceled) {
 		b.Error(err)
 	}
-	return took
+	return time.Since(began)
 }
 
 // BenchmarkRelay measures how many messages per second a relay brings from Postgres to a publisher that does nothing: from a backlog,
@@ -144,10 +131,11 @@ func relayEffects(b *testing.B, db relay.Store, n int, publish relay.PublisherFu
 // iteration is one turn of each side, on new tables.
 //
 // The effects belong to about 500 owners. In "keys", the backlog comes from relay.Send instead, with a key for each
-// message.
+// message. In "slow" it does too, and each publication takes a millisecond.
 func BenchmarkRelay(b *testing.B) {
 	for _, p := range []peer{
 		{name: "keys/batch=100", hasBacklog: true, hasKeyForEach: true},
+		{name: "slow/batch=1000", hasBacklog: true, hasKeyForEach: true, batch: 1000, takes: time.Millisecond},
 		{name: "backlog/batch=100", hasBacklog: true},
 		{name: "backlog/batch=1000", hasBacklog: true, batch: 1000},
 		{name: "backlog/forwarder", hasBacklog: true, forward: true},
@@ -156,6 +144,10 @@ func BenchmarkRelay(b *testing.B) {
 	} {
 		b.Run(p.name, func(b *testing.B) {
 			n := scaled(20_000)
+			publish := func(context.Context, relay.Publication) error {
+				time.Sleep(p.takes)
+				return nil
+			}
 			_, pool := openForRelay(b, "postgres")
 			this := func() float64 {
 				db, _ := openForRelay(b, "postgres")
@@ -167,7 +159,7 @@ func BenchmarkRelay(b *testing.B) {
 					commit()
 					commit = func() {}
 				}
-				return float64(n) / relayEffects(b, db, n, succeed, commit).Seconds()
+				return float64(n) / relayEffects(b, db, n, publish, commit).Seconds()
 			}
 			compareTurns(b, "msgs/s", "x-watermill", this, func() float64 { return float64(n) / relayWithWatermill(b, pool, p, n).Seconds() })
 		})
@@ -180,6 +172,8 @@ type peer struct {
 	batch      int // 0 is the default: 100
 	forward    bool
 	hasBacklog bool // the messages are written before it starts
+
+	takes time.Duration // for each publication of both sides
 
 	hasKeyForEach bool // of this library's messages, which then come from relay.Send
 }
@@ -258,6 +252,7 @@ func relayWithWatermill(b *testing.B, pool *pgxpool.Pool, p peer, n int) time.Du
 		}
 		go func() {
 			for msg := range messages {
+				time.Sleep(p.takes)
 				_ = received.Publish(topic, msg)
 				msg.Ack()
 			}

@@ -79,7 +79,9 @@ func TestPublisherThatKeepsOrEndsItsGoroutineHoldsUpNoOtherKey(t *testing.T) {
 				return published.Publish(ctx, p)
 			}
 			var running sync.WaitGroup
-			running.Go(func() { runFor(t, relay.New(db, relay.PublisherFunc(publish), relay.Options{Logger: silent}), time.Hour) })
+			running.Go(func() {
+				runFor(t, relay.New(db, relay.PublisherFunc(publish), relay.Options{Logger: silent}), time.Hour)
+			})
 
 			time.Sleep(100 * time.Millisecond)
 			healthy, err := db.ListEffects(t.Context(), relay.ListEffects{Owner: relay.OwnerOfKey("healthy")})

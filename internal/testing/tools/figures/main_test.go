@@ -94,6 +94,7 @@ BenchmarkRelay/backlog/batch=1000-2   	a line of a log
        3	     900 msgs/s	         12.34 x-watermill
 BenchmarkRelay/live/batch=100-2       	       3	     900 msgs/s	         1.001 x-watermill
 BenchmarkRelay/keys/batch=100-2       	       3	     900 msgs/s	         0.25 x-watermill
+BenchmarkRelay/slow/batch=1000-2      	       3	     900 msgs/s	         5.8 x-watermill
 BenchmarkRelayAtRate/countersign-0-2  	       1	     500 server-µs	300 client-µs	800 cpu-µs	12 ms-p50
 BenchmarkRelayAtRate/watermill-0-2    	       1	     250 server-µs	150 client-µs	400 cpu-µs	7 ms-p50
 PASS
@@ -109,7 +110,7 @@ func TestPartFillsItsCells(t *testing.T) {
 			figures = append(figures, cells[len(cells)-1])
 		}
 	}
-	assert.Equal(t, []string{"0.25", "0.50", "0.70", "12.3", "1.00", "250", "150", "7.0"}, figures)
+	assert.Equal(t, []string{"0.25", "5.8", "0.50", "0.70", "12.3", "1.00", "250", "150", "7.0"}, figures)
 }
 
 func TestLanguageRatiosCompareEachWorkerWithItsPeer(t *testing.T) {

@@ -112,6 +112,7 @@ var outboxPart = part{
 	tables: []table{
 		headlines(
 			line("publish a backlog of outbox messages, each with its own key", nil, ratio("bench/Relay/keys/batch=100", "x-watermill")),
+			line("the same, if a publication takes a millisecond", nil, ratio("bench/Relay/slow/batch=1000", "x-watermill")),
 			line("the CPU time to send and publish such a message, at 500 a second", nil,
 				quotient(medianOf(theirSteadyOutbox, "cpu-µs"), medianOf(ourSteadyOutbox, "cpu-µs"))),
 			line("publish a backlog with 40 messages for each key", nil, ratio("bench/Relay/backlog/batch=100", "x-watermill")),
