@@ -34,6 +34,7 @@ type bulkhead struct {
 	places int
 	slow   time.Duration // a call that takes this long is slow
 	freed  chan struct{} // has a value if a place was freed since the last offer
+	empty  chan struct{} // has a value if the last place was freed, and none was taken since
 
 	mu              sync.Mutex
 	isOff           bool // the relay is for one kind, or its store ignores the limits
@@ -82,6 +83,7 @@ func (o offer) excludesKind() bool {
 
 func newBulkhead(o Options) *bulkhead {
 	return &bulkhead{
+		empty:           make(chan struct{}, 1),
 		places:          min(o.Concurrency, maxPlaces),
 		slow:            min(slowCall, o.Timeout/10),
 		freed:           make(chan struct{}, 1),
@@ -222,13 +224,26 @@ func (b *bulkhead) release(p *place) {
 }
 
 // awaitRelease waits until a place was freed since the last offer, but not longer than the limit.
-func (b *bulkhead) awaitRelease(ctx context.Context, limit time.Duration) {
+func (b *bulkhead) awaitRelease(ctx context.Context, limit time.Duration) { await(ctx, b.freed, limit) }
+
+// awaitEmpty waits until the last place was freed, but not longer than the limit.
+func (b *bulkhead) awaitEmpty(ctx context.Context, limit time.Duration) { await(ctx, b.empty, limit) }
+
+func await(ctx context.Context, signal <-chan struct{}, limit time.Duration) {
 	due, stopTimer := timer.Start(limit)
 	defer stopTimer()
 	select {
-	case <-b.freed:
+	case <-signal:
 	case <-due:
 	case <-ctx.Done():
+	}
+}
+
+// notify leaves a value in a channel that has room for one.
+func notify(signal chan<- struct{}) {
+	select {
+	case signal <- struct{}{}:
+	default:
 	}
 }
 
@@ -249,6 +264,10 @@ func (b *bulkhead) take(p *place, kind string) {
 	p.name = kind
 	p.kind.held++
 	b.held++
+	select {
+	case <-b.empty:
+	default:
+	}
 }
 
 func (b *bulkhead) drop(p *place) {
@@ -261,9 +280,9 @@ func (b *bulkhead) drop(p *place) {
 		delete(b.kinds, p.name)
 	}
 	p.kind = nil
-	select {
-	case b.freed <- struct{}{}:
-	default:
+	notify(b.freed)
+	if b.held == 0 {
+		notify(b.empty)
 	}
 }
 

@@ -122,10 +122,7 @@ func (s *settling) leave(t *task, err error) {
 		t.o.Logger.WarnContext(t.ctx, text, "owner", t.Owner, "error", err)
 	}
 	s.tasks.Add(-1)
-	select {
-	case s.left <- struct{}{}:
-	default:
-	}
+	notify(s.left)
 	t.end()
 }
 

@@ -239,6 +239,9 @@ func (r *Read) Add() []any {
 		r.Found.Width = len(r.Shown())
 		r.Found.Values = make([]any, 0, r.LookUps.Len()*r.Found.Width)
 	}
+	if n, most := r.Found.Len(), r.LookUps.Len()*r.Limit; n >= 16 && n < most && most <= 8*n { // the page will probably be full
+		r.Found.Values = slices.Grow(r.Found.Values, (most-n)*r.Found.Width)
+	}
 	return r.Found.Add()
 }
 

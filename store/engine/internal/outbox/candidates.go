@@ -76,6 +76,7 @@ func (d *dueOwners) choose(req relay.ClaimEffects) (chosen []schema.OwnerRow) {
 		}
 		return q.room > best.room || q.room == best.room && best.isLimited && !q.isLimited
 	}
+	chosen = slices.Grow(chosen, min(len(d.all), req.Owners))
 	for len(chosen) < req.Owners {
 		var best *kindQueue
 		for _, q := range queues {

@@ -60,7 +60,7 @@ func (l *claimLocks) take(ctx context.Context, tx driver.Tx) ([]schema.OwnerRow,
 	for i, read := range reads {
 		all[i] = &read.Read
 	}
-	l.locked = nil
+	l.locked = make([]schema.OwnerRow, 0, len(l.candidates))
 	if err := tx.Read(ctx, all...); err != nil {
 		return nil, err
 	}
