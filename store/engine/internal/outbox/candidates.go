@@ -36,7 +36,7 @@ func (d *dueOwners) add(owners []schema.OwnerRow, timers []schema.TimerRow, req 
 		}
 	}
 	counts = map[string]int{}
-	for _, row := range owners {
+	for i, row := range owners {
 		kind := row.Kind()
 		d.hasLeaseAhead = d.hasLeaseAhead || row.Lease.IsAhead(d.now)
 		if !row.IsDue(d.now) {
@@ -49,6 +49,8 @@ func (d *dueOwners) add(owners []schema.OwnerRow, timers []schema.TimerRow, req 
 		case d.all[row.Key]: // two pages can overlap
 		case req.SeparateSuspects && risk != isolation.Ordinary:
 			d.suspects = append(d.suspects, row)
+		case row.DueKind == owners[len(owners)-1].DueKind: // the rest of the page is of its kind
+			txn.Put(&d.byKind, kind, append(slices.Grow(d.byKind[kind], len(owners)-i), row))
 		default:
 			txn.Put(&d.byKind, kind, append(d.byKind[kind], row))
 		}

@@ -47,7 +47,7 @@ func chooseEffects(owner schema.OwnerRow, queued []schema.EffectRow, isCut bool,
 			c.lease = c.lease.Begin(queued[0].Effect)
 		}
 	}
-	var effects []durable.Effect
+	effects := make([]durable.Effect, 0, len(queued))
 	for _, row := range queued {
 		if len(effects) >= c.lease.Limit(queued[0].Effect, req) || !serves(req, row.Kind) {
 			break

@@ -88,8 +88,10 @@ func readRuns(ctx context.Context, tx driver.Tx, owners map[int64]*settledOwner,
 	if err := tx.Read(ctx, &runs.Read, &taken.Read); err != nil {
 		return err
 	}
-	for row := range runs.Each {
-		owners[row.Owner].run = append(owners[row.Owner].run, row)
+	rows := runs.Rows()
+	for i := range rows { // those of one owner follow each other
+		o := owners[rows[i].Owner]
+		o.run = rows[i-len(o.run) : i+1]
 	}
 	for key := range isAsked {
 		owners[key].isWhole = len(owners[key].run) < runs.Limit

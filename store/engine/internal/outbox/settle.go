@@ -135,6 +135,11 @@ func settle(ctx context.Context, tx driver.Tx, lock *table.Query[schema.OwnerRow
 		return err
 	}
 	w := newEffectWrites(now)
+	results := 0
+	for _, s := range all {
+		results += len(s.request.Results)
+	}
+	w.receipts.Grow(results)
 	for _, s := range all {
 		switch {
 		case s.owner != nil:

@@ -46,7 +46,7 @@ func (r *Relays) choose(due *dueOwners, req relay.ClaimEffects) (found []schema.
 		due.hasMore = false // a larger page would not help
 		return found
 	}
-	return append(found, due.choose(req)...)
+	return slices.Insert(due.choose(req), 0, found...)
 }
 
 func leaseLength(req relay.ClaimEffects) time.Duration { return cmp.Or(req.Lease, relay.DefaultLease) }

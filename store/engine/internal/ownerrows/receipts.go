@@ -23,6 +23,9 @@ func NewReceipts() Receipts {
 	return Receipts{table.Update(schema.OutboxTable, receiveEffect), table.Insert(schema.ReceiptTable), table.Delete(schema.TimerTable)}
 }
 
+// Grow makes room for n more effects.
+func (w Receipts) Grow(n int) { table.Grow(&w.ended.Write, n) }
+
 // Add records the receipt of a stored effect. A sent message notes it in its own row, unless the application has given
 // the receipt an id or a payload.
 func (w Receipts) Add(owner *schema.OwnerRow, e durable.Effect, receipt durable.Receipt, now time.Time) {
