@@ -99,15 +99,15 @@ func buildNext(t *testing.T, folder string) string {
 		add(file, expression.ReplaceAllString(string(text), replacement))
 	}
 	oldest := `(var oldestLibrary = map\[int\]int\{[^}]*)`
-	for database, step := range map[string]struct {
+	for source, step := range map[string]struct {
 		file, text string
 		version    int
 	}{
-		"sqlite/sqlitedb": {"%04d_next.sql", nextSQLite, len(sqlite.Migrations()) + 1},
-		"postgres":        {"%d_next.sql", nextPostgres, len(postgres.Migrations()) + 1},
+		"store/sqlite/internal/steps/steps.go": {"%04d_next.sql", nextSQLite, len(sqlite.Migrations()) + 1},
+		"store/postgres/schema.go":             {"%d_next.sql", nextPostgres, len(postgres.Migrations()) + 1},
 	} {
-		edit("store/"+database+"/schema.go", oldest, fmt.Sprintf("$1, %d: 1", step.version))
-		add("store/"+database+"/migrations/"+fmt.Sprintf(step.file, step.version), step.text)
+		edit(source, oldest, fmt.Sprintf("$1, %d: 1", step.version))
+		add(filepath.Dir(source)+"/migrations/"+fmt.Sprintf(step.file, step.version), step.text)
 	}
 	edit("store/mongo/migrate.go", `(var steps = \[\]step\{.*)\}`, `$1, {oldestLibrary: 1, run: createRows}}`)
 	overlay, err := json.Marshal(map[string]any{"Replace": replaced})
