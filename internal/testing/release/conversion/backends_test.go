@@ -185,6 +185,8 @@ func TestMongoWithRecordsOfBothFormats(t *testing.T) {
 		require.NoError(t, scenario.Must(client.Database(other.Name).Collection(name).Find(ctx, bson.M{})).All(ctx, &documents))
 		scenario.Must(client.Database(at.Name).Collection(name).InsertMany(ctx, documents))
 	}
+	backfill := bson.M{"_id": bson.M{"$regex": `^store\x00backfill`}} // release 1c69713 has had none
+	require.EqualValues(t, 1, scenario.Must(client.Database(at.Name).Collection("app_rows").DeleteOne(ctx, backfill)).DeletedCount)
 
 	_, err := scenario.Open(ctx, at.Kind, at.Name)
 	require.ErrorAs(t, err, new(*store.UnusableError))
