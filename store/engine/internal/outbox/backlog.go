@@ -20,8 +20,9 @@ import (
 const hiddenRows = 16
 
 var (
-	resolutions = table.With(parkedByID, table.Show("owner_key effect_id resolved_at"))
-	ownerNames  = table.With(ownerByKey, table.Show("owner_key owner_id"))
+	resolutions     = table.With(parkedByID, table.Show("owner_key effect_id resolved_at"))
+	timersAfterKind = table.NewQuery(schema.TimerTable, "", "kind")
+	ownerNames      = table.With(ownerByKey, table.Show("owner_key owner_id"))
 )
 
 // outboxLeads are the rows that lead to pending effects. Each of them can be out of date.
@@ -90,7 +91,7 @@ func readBacklogs(ctx context.Context, db driver.Driver, countsPending bool) (al
 	}
 	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
 		b := kinds[kind]
-		b.detail.IsCut = isCut || len(leads.timers) == relay.MaxBacklog || len(leads.parked) == relay.MaxBacklog
+		b.detail.IsCut = isCut || len(leads.timers) >= relay.MaxBacklog || len(leads.parked) == relay.MaxBacklog
 		all = append(all, inspect.EffectBacklog{Backlog: b.Backlog, Detail: b.detail})
 	}
 	return all, nil
@@ -117,7 +118,30 @@ func readLeads(ctx context.Context, db driver.Reader) (outboxLeads, error) {
 		due = append(due, owners.Rows()...)
 	}
 	now, err := db.Now(ctx)
-	return outboxLeads{due, timers.Rows(), parked.Rows(), now}, err
+	leads := outboxLeads{due, timers.Rows(), parked.Rows(), now}
+	if err == nil && len(leads.timers) == relay.MaxBacklog && leads.timers[relay.MaxBacklog-1].At <= now.UnixMicro() {
+		err = leads.addHiddenTimers(ctx, db)
+	}
+	return leads, err
+}
+
+// addHiddenTimers adds the first due timer of each kind that those of other kinds hide.
+func (l *outboxLeads) addHiddenTimers(ctx context.Context, db driver.Reader) error {
+	next := table.Find(timersOfKind, schema.TimerRow{At: math.MinInt64}) // the kind "" follows no other
+	for n := range relay.MaxKinds {
+		next.Limit = 1
+		if err := db.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 && n > 0 {
+			return err
+		}
+		var first schema.TimerRow
+		for first = range next.Each {
+			if first.At <= l.now.UnixMicro() && !slices.Contains(l.timers, first) {
+				l.timers = append(l.timers, first)
+			}
+		}
+		next = table.Find(timersAfterKind, first)
+	}
+	return nil
 }
 
 // follow counts the effects that leads point to, and reports whether more owners can be waiting.

@@ -26,6 +26,7 @@ const sampledJobs = 50
 
 var (
 	firstJobs    = table.NewQuery(schema.OccurrenceTable, "", "queue_key number", table.Show("queue_key number epoch"))
+	firstOwners  = table.NewQuery(schema.OwnerTable, "", "owner_key", table.Show("owner_key epoch"))
 	firstEffects = table.NewQuery(schema.OutboxTable, "", "owner_key effect_id", table.Show("owner_key effect_id"))
 )
 
@@ -54,7 +55,7 @@ func findEvidence(ctx context.Context, db driver.Reader) (evidence, error) {
 		}
 	})
 	if err == nil && !isKeyed {
-		err = table.Each(ctx, db, schema.OwnerTable, func(r schema.OwnerRow) { isKeyed = isKeyed || r.Lease.Epoch > 0 })
+		isKeyed, err = hasLeasedOwner(ctx, db)
 	}
 	if err == nil && !isKeyed && !isLeased {
 		jobs := table.Find(firstJobs, schema.OccurrenceRow{Queue: math.MinInt64})
@@ -69,4 +70,21 @@ func findEvidence(ctx context.Context, db driver.Reader) (evidence, error) {
 		return anyLease, err
 	}
 	return noLease, err
+}
+
+// hasLeasedOwner searches the oldest owners for a relay's lease, and those from the first one with an effect on. An
+// unused store can have millions.
+func hasLeasedOwner(ctx context.Context, db driver.Reader) (bool, error) {
+	effects := table.Find(firstEffects, schema.EffectRow{Owner: math.MinInt64})
+	effects.Limit = 1
+	if err := db.Read(ctx, &effects.Read); err != nil {
+		return false, err
+	}
+	owners := table.Find(firstOwners, schema.OwnerRow{Key: math.MinInt64})
+	owners.Limit = table.PageRows
+	for e := range effects.Each {
+		owners.Add(schema.OwnerRow{Key: e.Owner - 1})
+	}
+	err := db.Read(ctx, &owners.Read)
+	return slices.ContainsFunc(owners.Rows(), func(r schema.OwnerRow) bool { return r.Lease.Epoch > 0 }), err
 }
