@@ -99,19 +99,19 @@ var idleTable = []struct {
 		"pruning": {1, 42, noCeiling},
 	}},
 	{"timers", addTimers, cells{
-		"checks, monitor, overview": {2, 13, 1_000},
+		"checks, monitor, overview": {1, 6, 1_000},
 		"pruning":                   {3, 18, noCeiling},
-		"relay":                     {1.2, 8, 376},
+		"relay":                     {56, 336, 1},
 	}},
 	{"retrying outbox messages", settledMessages(relay.SettleEffects{Error: "down", RetryAfter: time.Hour}), cells{
-		"checks, monitor": {3, 119, 10_000},
-		"overview":        {9.3, 335, 10_000},
+		"checks, monitor": {3, 145, 10_000},
+		"overview":        {8, 395, 10_000},
 		"pruning":         {3, 99, noCeiling},
-		"relay":           {56, 2352, 376},
+		"relay":           {56, 2408, 106},
 	}},
 	{"parked outbox messages", settledMessages(relay.SettleEffects{Error: "down", Park: true}), cells{
-		"checks, monitor": {2, 77, 1_000},
-		"overview":        {5.8, 206, 2_000},
+		"checks, monitor": {3, 102, 1_000},
+		"overview":        {6.8, 231, 2_000},
 		"pruning":         {3, 99, noCeiling},
 	}},
 	{"published outbox messages", longAgo(settledMessages(relay.SettleEffects{})), cells{

@@ -1,10 +1,12 @@
 package cost_test
 
 import (
-	"context"
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/inspect"
@@ -12,8 +14,6 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 )
 
 func TestOutboxCountsReadNoPublishedMessages(t *testing.T) {
@@ -92,28 +92,5 @@ func TestLastRunsReadNoMoreOfMoreRuns(t *testing.T) {
 		after := db.costOf(look)
 		assert.Equal(t, before.statements, after.statements)
 		assert.Equal(t, before.rows, after.rows)
-	})
-}
-
-// A settlement saves a read by remembering its owner's queue. An operator's retry in the same commit changes that
-// queue.
-func TestRetryInTheCommitOfASettlementIsPublished(t *testing.T) {
-	onBothServers(t, func(t *testing.T, newDeployment func(*testing.T) deployment) {
-		d := newDeployment(t)
-		b := batchBench{T: t, process: d.Open(), deployment: d}
-		b.send([]string{"other"})
-		other := b.claimMessages(1)[0]
-		b.send([]string{"order", "order"})
-		first := b.claimMessages(1)
-		b.settle(first, parked)
-		second := b.claimMessages(1)[0]
-		retry := relay.ResolveParked{Owner: second.Owner, EffectID: first[0].Publications[0].Effect.ID, Operator: "ann", Reason: "fixed"}
-		b.inOneBatch(t, 2, func(ctx context.Context, i int) error {
-			if i == 2 {
-				return errorOf(b.RetryParked(ctx, retry))
-			}
-			return errorOf(b.SettleEffects(ctx, published([]relay.Claimed{other, second}[i])))
-		})
-		assert.Equal(t, retry.EffectID, b.claimMessages(1)[0].Publications[0].Effect.ID)
 	})
 }

@@ -215,6 +215,11 @@ func (f *filling) effects() {
 		}
 		require.NoError(f, err)
 	}
+	held := relay.Message{Kind: "invoices", Key: "held", ID: "a"}
+	require.NoError(f, relay.Send(f.ctx, f.db, held, relay.Message{Kind: held.Kind, Key: held.Key, ID: "b"}))
+	claimed, err := f.db.ClaimEffects(f.ctx, relay.ClaimEffects{Relay: "relay-1", Kinds: []string{held.Kind}})
+	require.NoError(f, err)
+	settle(relay.SettleEffects{Lease: claimed[0].Lease, Failed: held.ID, Error: "too large", Park: true})
 }
 
 func appendOf(occurrence string, events ...eventlog.Event) receipt.AppendWithReceipt {

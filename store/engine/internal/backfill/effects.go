@@ -25,10 +25,12 @@ import (
 var (
 	formerMarksAfter  = table.NewQuery(schema.FormerMarkTable, "", "kind at owner_key effect_id")
 	formerLeasesAfter = table.NewQuery(schema.FormerLeaseTable, "", "owner_key")
-	lockOwner         = table.NewQuery(schema.OwnerTable, "owner_key", "", table.Locked)
-	pendingAfter      = table.NewQuery(schema.OutboxTable, "", "owner_key phase accepted_at effect_id",
-		table.Show("owner_key effect_id accepted_at phase"))
-	timerByID = table.With(schema.EffectByID, table.Show("owner_key effect_id kind not_before phase"))
+	ownerByKey        = table.NewQuery(schema.OwnerTable, "owner_key", "")
+	lockOwner         = table.With(ownerByKey, table.Locked)
+	timerByKey        = table.NewQuery(schema.TimerTable, "kind at owner_key effect_id", "")
+	withoutPayload    = table.Show("owner_key effect_id accepted_at kind not_before phase")
+	pendingAfter      = table.NewQuery(schema.OutboxTable, "", "owner_key phase accepted_at effect_id", withoutPayload)
+	effectPhases      = table.With(schema.EffectByID, withoutPayload)
 )
 
 // retired stands for a part that a later one has replaced.
@@ -110,52 +112,63 @@ func routeEffects(ctx context.Context, db driver.Driver, at *position) (isLast b
 	effects := page.Rows()
 	last := effects[len(effects)-1]
 	*at = position{Part: at.Part, Key: last.Owner, Phase: schema.Phase(last.Phase), Number: last.AcceptedAt, Name: last.ID}
-	return len(effects) < pageRows, change(ctx, db, func(ctx context.Context, tx driver.Tx) error { return route(ctx, tx, effects) })
+	if writes, err := planRoutes(ctx, db, ownerByKey, effects); err != nil || writes == nil {
+		return len(effects) < pageRows, err
+	}
+	return len(effects) < pageRows, change(ctx, db, func(ctx context.Context, tx driver.Tx) error {
+		writes, err := planRoutes(ctx, tx, lockOwner, effects)
+		if err != nil {
+			return err
+		}
+		tx.Notify(ownerrows.EffectsNotice)
+		return tx.Write(ctx, writes...)
+	})
 }
 
-func route(ctx context.Context, tx driver.Tx, effects []schema.EffectRow) error {
-	locked := table.Find(lockOwner)
-	delayed := table.Find(timerByID)
+// planRoutes returns the queue entries and the timers that some effects lack, or nil. byKey finds their owners.
+func planRoutes(ctx context.Context, db driver.Reader, byKey *table.Query[schema.OwnerRow], effects []schema.EffectRow) ([]driver.Write, error) {
+	found := table.Find(byKey)
+	delayed := table.Find(effectPhases)
+	known := table.Find(timerByKey)
 	for i, e := range effects {
 		if i == 0 || e.Owner != effects[i-1].Owner {
-			locked.Add(schema.OwnerRow{Key: e.Owner})
+			found.Add(schema.OwnerRow{Key: e.Owner})
 		}
 		if e.Phase == schema.EffectDelayed {
 			delayed.Add(e)
+			known.Add(schema.TimerOf(e.Owner, e.Effect))
 		}
 	}
-	if err := tx.Read(ctx, &locked.Read, &delayed.Read); err != nil {
-		return err
+	if err := db.Read(ctx, &found.Read, &delayed.Read, &known.Read); err != nil {
+		return nil, err
 	}
-	now, err := tx.Now(ctx)
+	now, err := db.Now(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	owners := slices.DeleteFunc(locked.Rows(), func(owner schema.OwnerRow) bool { return owner.Closed == schema.OwnerErased })
-	first, err := outbox.ReadFirstQueued(ctx, tx, owners)
-	if err != nil {
-		return err
-	}
-	timers := table.Put(schema.TimerTable)
+	owners := slices.DeleteFunc(found.Rows(), func(owner schema.OwnerRow) bool { return owner.Closed == schema.OwnerErased })
+	first, err := outbox.ReadFirstQueued(ctx, db, owners)
+	timers, stored := table.Put(schema.TimerTable), known.Rows()
 	for e := range delayed.Each {
 		isLive := slices.ContainsFunc(owners, func(owner schema.OwnerRow) bool { return owner.Key == e.Owner })
-		if isLive && e.Phase == schema.EffectDelayed {
-			timers.Add(schema.TimerOf(e.Owner, e.Effect))
+		if timer := schema.TimerOf(e.Owner, e.Effect); isLive && e.Phase == schema.EffectDelayed && !slices.Contains(stored, timer) {
+			timers.Add(timer)
 		}
 	}
 	entries := table.Update(schema.OwnerTable, ownerrows.SetQueueEntry)
 	for _, owner := range owners {
-		since := first[owner.Key].CommittedAt // so that the owners keep their order
+		before, since := owner.DueKind, first[owner.Key].CommittedAt // so that the owners keep their order
 		if since.After(now) {
 			since = now
 		}
-		before := owner.QueueEntry
-		if owner.Route(first[owner.Key].Effect, since); owner.QueueEntry != before {
+		if owner.Route(first[owner.Key].Effect, since); owner.DueKind != before {
 			entries.Add(owner)
 		}
 	}
-	tx.Notify(ownerrows.EffectsNotice)
-	return tx.Write(ctx, timers.Write, entries.Write)
+	if err != nil || timers.Rows.Len()+entries.Rows.Len() == 0 {
+		return nil, err
+	}
+	return []driver.Write{timers.Write, entries.Write}, nil
 }
 
 // deleteMarks deletes a page of the former marks. Those of timers have the ids of effects, which an erasure must not leave.
