@@ -131,7 +131,12 @@ func TestSendNowChangesNothingOnceTheDelayIsOver(t *testing.T) {
 
 func TestSendNowEndsTheDelayThatARetriedMessageHasInherited(t *testing.T) {
 	db := memory.New()
-	sendMessages(t, db, "stock", "a", 2)
+	payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1}
+	_, err := db.CommitOwner(t.Context(), durable.Commit{
+		Owner: "order", Create: true, Inbox: durable.Inbox{ID: "m"}, State: durable.Append(payload),
+		Effects: []durable.Intent{{ID: "1", Payload: payload}, {ID: "2", Payload: payload}},
+	})
+	require.NoError(t, err)
 	parked := failFirstMessage(t, db, true)
 	failFirstMessage(t, db, false)
 	for _, action := range []ops.Action{ops.Retry, ops.Run} {

@@ -194,12 +194,13 @@ func sendNowKeepsAttemptsAndLeases(o *outage) {
 
 func sendNowRefusesOthers(o *outage) {
 	ctx := o.Context()
-	o.send("stock", "a", 4)
+	o.send("stock", "a", 3)
 	settlement := relay.SettleEffects{
 		Lease: o.claim()[0].Lease, Results: []relay.Result{{EffectID: "a-0", Outcome: durable.Applied}}, Failed: "a-1", Error: "no", Park: true,
 	}
 	_, err := o.relays.SettleEffects(ctx, settlement)
 	require.NoError(o, err)
+	o.send("stock", "b", 2)
 	o.fail(o.claim())
 	payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1}
 	timer := durable.Intent{ID: "remind", Kind: "mail", Payload: payload, NotBefore: time.Now().Add(24 * time.Hour)}
@@ -209,7 +210,8 @@ func sendNowRefusesOthers(o *outage) {
 	for subject, why := range map[countersign.Subject]string{
 		messageSubject("a", "a-0"): "has been sent",
 		messageSubject("a", "a-1"): "is parked",
-		messageSubject("a", "a-3"): "waits behind " + string(messageSubject("a", "a-2")),
+		messageSubject("a", "a-2"): "waits for a parked message",
+		messageSubject("b", "b-1"): "waits behind " + string(messageSubject("b", "b-0")),
 		messageSubject("a", "a-9"): "there is no",
 		messageSubject("z", "z-0"): "there is no",
 		"effect/order/remind":      "never sent early",
@@ -221,8 +223,8 @@ func sendNowRefusesOthers(o *outage) {
 	assert.Empty(o, o.acts())
 	pending, err := ops.List(ctx, o.db, ops.Filter{Kind: countersign.EffectSubject, State: "pending"})
 	require.NoError(o, err)
-	require.Len(o, pending.Items, 3)
+	require.Len(o, pending.Items, 4)
 	for _, i := range pending.Items {
-		assert.Equal(o, i.Subject == messageSubject("a", "a-2"), len(i.Actions) > 0, i.Subject)
+		assert.Equal(o, i.Subject == messageSubject("b", "b-0"), len(i.Actions) > 0, i.Subject)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -201,7 +202,9 @@ func TestCommitAfterTheRelayOfAnotherProcessReadsNothing(t *testing.T) {
 		}
 		alone := fewestTrips(4, 0, command)
 		assert.Equal(t, alone, fewestTrips(40, alone, func() int {
-			other.settle(other.claimMessages(1), published)
+			claimed := other.claimMessages(1)
+			d.Advance(time.Second)
+			other.settle(claimed, published)
 			return command()
 		}))
 	})
