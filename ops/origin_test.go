@@ -196,13 +196,13 @@ func TestStoryHasNoMessageThatOnlySharesItsKeyAndItsTime(t *testing.T) {
 	assert.Len(t, show(t, db, job).Items, 1)
 }
 
-// twoOrders returns a store in which the tenants eu and us each have a job "order-1" that has sent a message with that key. The
-// message of us is parked, and that of eu is pending.
+// twoOrders returns a store in which the tenants eu and us each have a job "order-1" that has sent a message. The
+// message of us has that key and is parked. That of eu is pending, and has another key, or it would wait for the parked one.
 func twoOrders(t *testing.T) (db *memory.Store, ofEU, ofUS countersign.Subject) {
 	db = memory.New()
 	for _, tenant := range []string{"us", "eu"} {
 		runAsJob(t, db, namespaceNamed(tenant).Scope(), "order-1", func(ctx context.Context) error {
-			return relay.Send(ctx, db, relay.Message{Kind: "mail", Key: "order-1", ID: tenant})
+			return relay.Send(ctx, db, relay.Message{Kind: "mail", Key: map[string]string{"us": "order-1", "eu": "eu/order-1"}[tenant], ID: tenant})
 		})
 	}
 	ofUS = failFirstMessage(t, db, true)

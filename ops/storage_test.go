@@ -122,17 +122,17 @@ func TestStorageOfOtherDrivers(t *testing.T) {
 	require.NoError(t, relay.Send(t.Context(), db, hundred...))
 	assert.Equal(t, driver.Size{Rows: 100, Bytes: -1}, outbox(db))
 	lagging := driver.Size{Rows: 1, RowsEstimated: true, Bytes: 10}
-	assert.Equal(t, driver.Size{Rows: 100, Bytes: 50}, outbox(telling(lagging)), "the bytes of five tables")
+	assert.Equal(t, driver.Size{Rows: 100, Bytes: 40}, outbox(telling(lagging)), "the bytes of four tables")
 	bloated := driver.Size{Rows: 1, RowsEstimated: true, Bytes: 1e9}
-	assert.Equal(t, driver.Size{Rows: 1, RowsEstimated: true, Bytes: 5e9}, outbox(telling(bloated)), "a count could be slow")
+	assert.Equal(t, driver.Size{Rows: 1, RowsEstimated: true, Bytes: 4e9}, outbox(telling(bloated)), "a count could be slow")
 
 	for range 10 {
 		require.NoError(t, relay.Send(t.Context(), db, hundred...))
 	}
 	assert.Equal(t, driver.Size{Rows: -1, Bytes: -1}, outbox(db), "too many to count")
-	assert.Equal(t, driver.Size{Rows: -1, Bytes: 50}, outbox(telling(lagging)), "the estimate is far off")
+	assert.Equal(t, driver.Size{Rows: -1, Bytes: 40}, outbox(telling(lagging)), "the estimate is far off")
 	lagging.Rows = 900
-	assert.Equal(t, driver.Size{Rows: 1001, RowsEstimated: true, Bytes: 50}, outbox(telling(lagging)))
+	assert.Equal(t, driver.Size{Rows: 1001, RowsEstimated: true, Bytes: 40}, outbox(telling(lagging)))
 
 	_, err := ops.ReadStorage(t.Context(), engine.New(sizingDriver{plain, func(int) []driver.Size { return nil }}, engine.Options{}))
 	require.ErrorContains(t, err, "0 sizes")
