@@ -62,6 +62,9 @@ func Require[P Port](db any) (P, error) {
 // that skips a call with which a wrapper can hide data.
 func IsUnwrapped(db any) bool { return layerOf(db) == builtIn }
 
+// HasWrapper reports whether db reaches the engine through a store.Wrapper, and not by embedding a backend.
+func HasWrapper(db any) bool { return carrierOf(db).layer == wrapped }
+
 // OfBackend returns the port of db if no user's wrapper stands between db and the engine, and otherwise nil. Unlike
 // [IsUnwrapped], it also accepts the stores and transactions of backends from outside.
 func OfBackend(db any) Port {

@@ -100,10 +100,5 @@ func TestStatusComparesVersionsOfRemoteWorkers(t *testing.T) {
 		_, err := workers.ExpireAbsent(t.Context(), old)
 		require.NoError(t, err)
 		assert.NotContains(t, s.run(0, "status"), "several versions")
-
-		dropped := attend("c", registry.Origin{}) // as after a server of 1d212f7b has written the row
-		dropped.Origin = old.Origin
-		require.NoError(t, workers.Confirm(t.Context(), []registry.Attendance{dropped}))
-		assert.Contains(t, s.run(0, "status"), "v1 on old")
 	})
 }

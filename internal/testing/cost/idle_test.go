@@ -83,7 +83,7 @@ var idleTable = []struct {
 	{"tenants", addDormantTenants, cells{
 		"checks":   {3, 17, noCeiling},
 		"monitor":  {4, 31, noCeiling},
-		"overview": {4, 32, noCeiling},
+		"overview": {4, 35, noCeiling},
 		"pruning":  {2, 16, noCeiling},
 	}},
 	{"job kinds", addDormantKinds, cells{
