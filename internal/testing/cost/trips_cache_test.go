@@ -3,12 +3,7 @@ package cost_test
 import (
 	"context"
 	"crypto/rand"
-	"strconv"
 	"testing"
-	"time"
-
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
@@ -19,6 +14,8 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // A cacheCase is an operation that uses cached rows.
@@ -183,29 +180,6 @@ func TestRoundTripsOfACommandAfterThatOfAnotherProcess(t *testing.T) {
 		assert.Equal(t, want, fewestTrips(8, want, func() int {
 			require.NoError(t, deposit(t.Context(), there))
 			return p.tripsOf(func() { require.NoError(t, deposit(t.Context(), here)) })
-		}))
-	})
-}
-
-// The commit loads nothing first, so it must predict what the relay has done to the owner's row.
-func TestCommitAfterTheRelayOfAnotherProcessReadsNothing(t *testing.T) {
-	onBothServers(t, func(t *testing.T, newDeployment func(*testing.T) deployment) {
-		d := newDeployment(t)
-		p := d.Open()
-		other := batchBench{T: t, process: d.Open(), deployment: d}
-		position := 0
-		command := func() int {
-			c := commitOf(account, position, position+1)
-			c.Effects = []durable.Intent{{ID: strconv.Itoa(position), Payload: durable.Payload{SchemaVersion: 1, CodecVersion: 1}}}
-			position++
-			return p.tripsOf(func() { require.NoError(t, errorOf(p.CommitOwner(t.Context(), c))) })
-		}
-		alone := fewestTrips(4, 0, command)
-		assert.Equal(t, alone, fewestTrips(40, alone, func() int {
-			claimed := other.claimMessages(1)
-			d.Advance(time.Second)
-			other.settle(claimed, published)
-			return command()
 		}))
 	})
 }

@@ -246,11 +246,7 @@ func routeSettled(ctx context.Context, tx driver.Tx, owners map[int64]*settledOw
 			tx.Notify(ownerrows.EffectsNotice)
 		}
 		if o.DueKind == "" && o.Lease.Relay == "" { // the next effect inherits no delay
-			epoch := o.Lease.Epoch
-			o.QueueEntry = o.Drained()
-			if o.IsReserved() || int64(epoch) >= now.UnixMicro() { //nolint:gosec // it is below 2^63
-				o.Lease.Epoch = epoch // nobody predicts this row, or the clock has not passed the epoch
-			}
+			o.Lease = relayrules.OwnerLease{Epoch: o.Lease.Epoch, Through: o.Lease.Through}
 		}
 		entries.Add(o.OwnerRow)
 	}

@@ -80,12 +80,6 @@ func (q *QueueEntry) Route(first durable.Effect, now time.Time) (wakesRelays boo
 	return q.DueKind != before
 }
 
-// Drained returns the entry after a relay has published all effects, and ended its lease. It forgets that lease, so
-// that other processes can predict the row. The next lease has a greater epoch anyway, because epochs follow the clock.
-func (q QueueEntry) Drained() QueueEntry {
-	return QueueEntry{Lease: relayrules.OwnerLease{Epoch: 1, Through: q.Lease.Through}, HeldAt: q.HeldAt}
-}
-
 // IsDue reports whether a relay can claim the owner. Only leases and delays wait for their time, because the clock of
 // a commit can be a little ahead of the relay's.
 func (q QueueEntry) IsDue(now time.Time) bool {

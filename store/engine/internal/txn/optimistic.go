@@ -30,7 +30,7 @@ func (o *optimisticTx) Read(_ context.Context, reads ...*driver.Read) error {
 			at := lookUpKey(r.Query, r.LookUps.Row(i)...)
 			switch {
 			case isCached(r.Query):
-				entry := o.known.expected(r.Query, at)
+				entry := o.known.get(at)
 				if entry.row == nil || entry.trust != trusted {
 					return errMustRead
 				}

@@ -2,11 +2,9 @@ package txn
 
 import (
 	"encoding/binary"
-	"math/bits"
 	"reflect"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -29,53 +27,17 @@ type CachedRow struct {
 //   - A read outside a transaction refreshes the row, because a write often follows: see [Recalled.Refresh].
 //   - After an optimistic write has failed, writes read the row first. They become optimistic again when one of them
 //     finds that the cached row was current. So processes that race for a row seldom guess.
-//   - A relay in another process takes an owner out of the queue some time after its commit. So the cache learns after
-//     how long that has usually happened, and then expects the row without its queue entry.
 type RowCache struct {
 	parent *RowCache // of the store, if this is a transaction's
 
 	mu    sync.Mutex
 	known map[cacheKey]cacheEntry
-
-	// isDrainedAt says whether the last due owner that was read at some age had been drained: see [cacheEntry.ageClass].
-	isDrainedAt [64]bool
 }
 
 // A cacheEntry is a row, and how far optimistic writes can rely on it. The zero value stands for an unknown row.
 type cacheEntry struct {
-	row    []any // is replaced, and never changed
-	trust  trust
-	keptAt time.Time
-}
-
-// ageClass grows by one each time that the entry's age doubles.
-func (e cacheEntry) ageClass() int {
-	return bits.Len64(uint64(max(time.Since(e.keptAt).Milliseconds(), 0))) //nolint:gosec // it is not negative
-}
-
-// drained returns the row of an owner that waits for a relay, as that relay will leave it. For other rows it is nil.
-func (e cacheEntry) drained(q *driver.Query) []any {
-	if q.Table != &schema.OwnerTable.Table || e.row == nil || e.row[dueKindColumn] == nil {
-		return nil
-	}
-	owner := ownerOf(e.row)
-	owner.QueueEntry = owner.Drained()
-	return table.Put(schema.OwnerTable, owner).Rows.Row(0)
-}
-
-var dueKindColumn = table.Positions(&schema.OwnerTable.Table, "due_kind")[0]
-
-// expected returns the entry for a look-up, with the row that the database probably has by now.
-func (r *RowCache) expected(q *driver.Query, at cacheKey) cacheEntry {
-	entry := r.get(at)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.isDrainedAt[entry.ageClass()] {
-		if drained := entry.drained(q); drained != nil {
-			entry.row = drained
-		}
-	}
-	return entry
+	row   []any // is replaced, and never changed
+	trust trust
 }
 
 type trust uint8
@@ -153,7 +115,7 @@ func (r *RowCache) put(at cacheKey, row []any) {
 	if r.known == nil || len(r.known) > maxCachedRows {
 		r.known = map[cacheKey]cacheEntry{}
 	}
-	r.known[at] = cacheEntry{row: row, trust: r.known[at].trust, keptAt: time.Now()}
+	r.known[at] = cacheEntry{row: row, trust: r.known[at].trust}
 }
 
 // Keep remembers rows that were committed.
@@ -183,16 +145,10 @@ func (r *RowCache) noteRead(q *driver.Query, row []any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	entry := r.known[at]
-	isCurrent := reflect.DeepEqual(entry.row, row)
-	if drained := entry.drained(q); drained != nil {
-		isDrained := reflect.DeepEqual(drained, row)
-		r.isDrainedAt[entry.ageClass()] = isDrained
-		isCurrent = isCurrent || isDrained
-	}
 	switch {
 	case entry.trust == guessFailed: // also if the row is unchanged: a repeated id fails a guess, and more may follow
 		entry.trust = doubted
-	case entry.trust == doubted && isCurrent:
+	case entry.trust == doubted && reflect.DeepEqual(entry.row, row):
 		entry.trust = trusted
 	default:
 		return
@@ -247,11 +203,8 @@ func RecallOwner(r *RowCache, id string) (schema.OwnerRow, Recalled) {
 	if cached.row == nil {
 		return schema.OwnerRow{}, cached
 	}
-	return ownerOf(cached.row), cached
-}
-
-func ownerOf(row []any) schema.OwnerRow {
-	return table.Typed(schema.OwnerTable, driver.Read{Query: &schema.LockOwner.Query, Found: driver.Rows{Width: len(row), Values: row}}).Row(0)
+	found := driver.Rows{Width: len(cached.row), Values: cached.row}
+	return table.Typed(schema.OwnerTable, driver.Read{Query: &schema.LockOwner.Query, Found: found}).Row(0), cached
 }
 
 // RememberLaterOwners keeps those owners of a read that are further than the cached ones. The read must have found
