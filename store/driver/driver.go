@@ -373,11 +373,25 @@ type Guesser interface {
 	Guess(ctx context.Context, same []Same, writes ...Write) (bool, error)
 }
 
+// A LooseGuesser is a [Guesser] that can obey [Same].Compared. Relays keep their leases in the rows of owners, so with
+// any other Guesser, most commits of an owner with effects must read first.
+type LooseGuesser interface {
+	Guesser
+
+	// GuessesLoosely reports whether it does. Otherwise Compared is always 0.
+	GuessesLoosely() bool
+}
+
 // Same are whole rows of a table that must be unchanged.
 type Same struct {
 	Table *Table
 	Rows
 	Lock bool // and no other transaction may have locked them
+
+	// Compared, with Lock, is how many of the first columns must be unchanged. 0 is all. An Update of these rows sets
+	// each later column only if that has no value once the row is locked, like COALESCE(stored, given) in SQL. The
+	// driver can call the guess wrong if only some of the later columns that it sets have a value.
+	Compared int
 }
 
 // A Driver is an open database.

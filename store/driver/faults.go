@@ -102,6 +102,12 @@ type faultyGuesser struct {
 	commit  *commitFault
 }
 
+// GuessesLoosely implements [LooseGuesser].
+func (g *faultyGuesser) GuessesLoosely() bool {
+	loose, ok := g.guesser.(LooseGuesser)
+	return ok && loose.GuessesLoosely()
+}
+
 // Guess implements [Guesser].
 func (g *faultyGuesser) Guess(ctx context.Context, same []Same, writes ...Write) (bool, error) {
 	if r, ok := g.guesser.(rehearser); ok {

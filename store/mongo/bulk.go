@@ -43,6 +43,7 @@ type unchangedRow struct {
 	table     *driver.Table
 	partition partition
 	filter    bson.D
+	compared  int // columns: see [driver.Same]
 }
 
 func (s *Store) newBulk() *bulk {
@@ -121,14 +122,15 @@ func (b *bulk) notify(told []string) {
 
 // same notes rows that must be unchanged when they are written, or in the end.
 func (b *bulk) same(s driver.Same) {
+	compared := cmp.Or(s.Compared, s.Width)
 	for i := range s.Len() {
 		row := s.Row(i)
 		id := placeOf(s.Table, row[:s.Table.Key]...)
 		filter := byID(id)
-		for c := s.Table.Key; c < len(row); c++ {
+		for c := s.Table.Key; c < compared; c++ {
 			filter = append(filter, bson.E{Key: s.Table.Columns[c].Name, Value: row[c]}) // null is also what is not there
 		}
-		b.unchanged[id] = unchangedRow{s.Table, b.store.directory.partitionOf(keyFragment(s.Table, row)), filter}
+		b.unchanged[id] = unchangedRow{s.Table, b.store.directory.partitionOf(keyFragment(s.Table, row)), filter, compared}
 	}
 }
 
@@ -160,13 +162,34 @@ func (b *bulk) write(w driver.Write) {
 		case driver.Update:
 			filter := byID(id)
 			if same, ok := b.unchanged[id]; ok {
-				filter = same.filter
+				filter = b.keepValues(same, p, w.Change, given)
 				delete(b.unchanged, id)
 			}
 			b.update(t, p, filter, updateOf(w.Change, given))
 		}
 		b.reach.noteWrite(t, p)
 	}
+}
+
+// keepValues returns the filter for the update of a row that must be unchanged. If that sets columns which are not
+// compared, it matches only while they have no value. For a row in which all have one, keepValues adds an update of the
+// other columns. At most one of the two matches, so they count as one.
+func (b *bulk) keepValues(row unchangedRow, p partition, c *driver.Change, given []any) bson.D {
+	isEmpty, isFilled := slices.Clip(row.filter), slices.Clip(row.filter)
+	others, values := driver.Change{Kind: c.Kind, Table: c.Table}, slices.Clip(given[:c.Table.Key])
+	for i, column := range c.Set {
+		if column < row.compared {
+			others.Set, values = append(others.Set, column), append(values, given[c.Table.Key+i])
+			continue
+		}
+		name := c.Table.Columns[column].Name
+		isEmpty = append(isEmpty, bson.E{Key: name, Value: nil})
+		isFilled = append(isFilled, bson.E{Key: name, Value: bson.D{{Key: "$ne", Value: nil}}})
+	}
+	if len(others.Set) < len(c.Set) {
+		b.all = append(b.all, updateOne(c.Table, p, isFilled, updateOf(&others, values)))
+	}
+	return isEmpty
 }
 
 // putOf returns the update that sets all columns of a row. It does not replace the document: a later release may have more fields

@@ -556,6 +556,9 @@ func (t *transaction) commit(ctx context.Context) error {
 	return t.store.commit(ctx, t.session)
 }
 
+// GuessesLoosely implements [driver.LooseGuesser].
+func (*transaction) GuessesLoosely() bool { return true }
+
 // Guess implements [driver.Guesser]: one command, and the commit.
 func (t *transaction) Guess(ctx context.Context, same []driver.Same, writes ...driver.Write) (bool, error) {
 	isRight, err := t.sendGuess(ctx, same, writes)

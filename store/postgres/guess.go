@@ -106,6 +106,9 @@ func (g *guesser) RehearseGuess(ctx context.Context, same []driver.Same, writes 
 	return false, err
 }
 
+// GuessesLoosely implements [driver.LooseGuesser].
+func (*guesser) GuessesLoosely() bool { return true }
+
 // Guess implements [driver.Guesser].
 func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...driver.Write) (bool, error) {
 	if !fitsOneStatement(same, writes) {

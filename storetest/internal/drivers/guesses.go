@@ -46,6 +46,7 @@ func (s *driverSession) checkGuesses() {
 	unlocked := sameRows(owners, invertedRow(owners, full))
 	unlocked.Lock = false
 	s.guess("that is wrong and has no Lock", false, unlocked)
+	s.checkLooseGuesses(full)
 
 	s.suspect("Guess does not notice that another transaction has locked a row of Same")
 	name := s.newCounter()
@@ -53,6 +54,54 @@ func (s *driverSession) checkGuesses() {
 		_, err := tx.(driver.Guesser).Guess(ctx, []driver.Same{sameRows(counterTable, counterRow(name, 0))}, rowUpdate(counterTable, []int{1}, counterRow(name, 1)))
 		return err
 	}))
+}
+
+// checkLooseGuesses queues owners as a commit does. stored is the only row of their table that has a queue entry.
+func (s *driverSession) checkLooseGuesses(stored []any) {
+	s.suspect("a LooseGuesser must compare only the columns of Same.Compared, and set a later one only if it has no value")
+	owners := EngineTable("owners")
+	column := func(name string) int {
+		return slices.IndexFunc(owners.Columns, func(c driver.Column) bool { return c.Name == name })
+	}
+	position, kind, at := column("position"), column("due_kind"), column("due_at")
+	idle := serialRow(owners, 4)
+	idle[kind], idle[at] = nil, nil
+	s.write(RowWrite(driver.Insert, owners, idle))
+
+	same := sameRows(owners, stored, idle)
+	same.Compared = kind
+	var given, want [][]any
+	for i := range same.Len() {
+		row := slices.Clone(same.Row(i))
+		clear(same.Row(i)[kind:])
+		row[position] = serialValue(owners, position, 5)
+		queued := slices.Clone(row)
+		queued[kind], queued[at] = serialValue(owners, kind, 5), serialValue(owners, at, 5)
+		if row[kind] == nil {
+			row = queued
+		}
+		given, want = append(given, queued), append(want, row)
+	}
+	for _, isRight := range []bool{true, false} { // the first guess changes the positions
+		var isLoose, isDone bool
+		s.transact(s.db.Driver, func(ctx context.Context, tx driver.Tx) (err error) {
+			loose, ok := tx.(driver.LooseGuesser)
+			if isLoose = ok && loose.GuessesLoosely(); isLoose {
+				isDone, err = loose.Guess(ctx, []driver.Same{same}, rowUpdate(owners, []int{position, kind, at}, given...))
+			}
+			return err
+		})
+		if !isLoose {
+			return
+		}
+		if isDone != isRight {
+			s.Fatalf("a loose guess has returned %t, want %t", isDone, isRight)
+		}
+	}
+	model := NewTableModel(owners)
+	model.Apply(RowWrite(driver.Insert, owners, want...))
+	due := slices.IndexFunc(owners.Indexes, func(x *driver.Index) bool { return x.Columns[0] == kind })
+	s.compare(model, ScanOf(owners, owners.Indexes[due]))
 }
 
 // guess inserts a new counter, and any others, on a condition. After a wrong guess, its transaction writes another counter.

@@ -563,7 +563,7 @@ var guessMutants = []driverMutant{
 	{"compares no value as SQL does", "guess_is_checked", "that is right", guessing(func(stored, given []any) bool {
 		return drivers.IsSameRow(stored, given) && !slices.Contains(given, nil)
 	})},
-	{"does not compare the last column", "guess_is_checked", "another value of pruned_through", guessing(func(stored, given []any) bool {
+	{"does not compare the last column", "guess_is_checked", "another value of held_at", guessing(func(stored, given []any) bool {
 		return stored != nil && drivers.IsSameRow(stored[:len(stored)-1], given[:len(given)-1])
 	})},
 	{"commits a guess without its writes", "guess_meets_the_faults_of_its_commit", "want 1 rows", brokenDriver{

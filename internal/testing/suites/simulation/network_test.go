@@ -316,6 +316,22 @@ func (t *transaction) Write(ctx context.Context, writes ...driver.Write) error {
 	return t.Tx.Write(ctx, writes...)
 }
 
+// keepValues makes the updates of a stored row keep the values that it has in the columns which are not compared.
+func keepValues(s driver.Same, stored []any, writes []driver.Write) {
+	for _, w := range writes {
+		for i := 0; w.Table == s.Table && w.Kind == driver.Update && i < w.Len(); i++ {
+			given := w.Row(i)
+			for j, c := range w.Set {
+				if c >= s.Compared && stored[c] != nil && slices.Equal(given[:s.Table.Key], stored[:s.Table.Key]) {
+					given[s.Table.Key+j] = stored[c]
+				}
+			}
+		}
+	}
+}
+
+func (*transaction) GuessesLoosely() bool { return true }
+
 func (t *transaction) Guess(ctx context.Context, same []driver.Same, writes ...driver.Write) (bool, error) {
 	if !t.guesses {
 		return false, nil
@@ -328,7 +344,12 @@ func (t *transaction) Guess(ctx context.Context, same []driver.Same, writes ...d
 		if err := t.Tx.Read(ctx, &read); err != nil {
 			return false, err
 		}
-		if t.fault != believesGuesses && !slices.Equal(read.Found.Values, s.Values) {
+		expected := slices.Clone(s.Values)
+		for i := 0; s.Compared > 0 && i < read.Found.Len(); i++ {
+			copy(expected[i*s.Width+s.Compared:], read.Found.Row(i)[s.Compared:])
+			keepValues(s, read.Found.Row(i), writes)
+		}
+		if t.fault != believesGuesses && !slices.Equal(read.Found.Values, expected) {
 			return false, nil
 		}
 	}

@@ -146,6 +146,7 @@ func TestRoute(t *testing.T) {
 		{"the same kind needs no other relay", entry{DueKind: mail, Lease: held}, first, entry{DueKind: mail, Lease: held}, false},
 		{"another kind keeps the lease", entry{DueKind: sms, Lease: held}, first, entry{DueKind: mail, Lease: held}, true},
 		{"a lease outlasts the last effect", entry{DueKind: mail, Lease: held}, durable.Effect{}, entry{Lease: held}, false},
+		{"an idle owner keeps no past time", entry{DueKind: mail, Lease: lease{At: noon}}, durable.Effect{}, entry{}, false},
 		{"a new effect waits for that lease", entry{Lease: held}, first, entry{DueKind: mail, Lease: held}, true},
 		{"a parked message holds later ones", entry{HeldAt: 1}, first, entry{HeldAt: 1}, false},
 	} {

@@ -81,7 +81,6 @@ func (r *Relays) finishSettlement(ctx context.Context, req relay.SettleEffects, 
 	}
 	if err == nil {
 		reportParks(ctx, req.Logger, s.parks)
-		r.keepOwners(s.owner.OwnerRow)
 	}
 	if wakesRelays {
 		r.changed(ownerrows.EffectsNotice)

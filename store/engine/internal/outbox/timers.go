@@ -90,7 +90,6 @@ func (r *Relays) queueIfFree(ctx context.Context, timers []schema.TimerRow) (has
 	for _, owner := range locked {
 		r.busyTimers.Locked(owner.Key)
 	}
-	r.keepOwners(locked...)
 	r.busyTimers.Skipped(skipped, func(key int64) bool {
 		err := txn.AwaitOwner(context.Background(), r.db, key, func(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
 			own := slices.DeleteFunc(slices.Clone(timers), func(t schema.TimerRow) bool { return t.Owner != key })

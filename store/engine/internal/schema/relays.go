@@ -46,6 +46,9 @@ type (
 // QueueColumns are the columns of a [QueueEntry].
 const QueueColumns = "due_kind due_at epoch relay effect_id attempts last_error given through held_at"
 
+// QueueEntryStart is the position of the first of them in [OwnerTable]. An optimistic commit compares no later column.
+var QueueEntryStart = table.Positions(&OwnerTable.Table, QueueColumns)[0]
+
 // kindPrefix begins each stored kind. An effect can have the kind "", which would be stored as no value.
 const kindPrefix = ":"
 
@@ -71,6 +74,9 @@ func (q *QueueEntry) Route(first durable.Effect, now time.Time) (wakesRelays boo
 	before := q.DueKind
 	if first.ID == "" || q.IsHeld(first) {
 		q.DueKind = ""
+		if before != "" && !q.Lease.At.After(now) { // an optimistic commit would keep that time
+			q.Lease.At = time.Time{}
+		}
 		return false
 	}
 	q.DueKind = DueKindOf(first.Kind)

@@ -278,14 +278,16 @@ func (b *Batcher[R]) transact(ctx context.Context, wait lockWait, take func() []
 		if !b.isRemote {
 			return b.execute(ctx, tx, batch)
 		}
+		loose, isLoose := tx.(driver.LooseGuesser)
+		isLoose = isLoose && loose.GuessesLoosely()
 		if guesser, ok := tx.(driver.Guesser); ok && b.isOptimistic {
-			written, done, err := b.tryOptimistic(ctx, guesser, batch)
+			written, done, err := b.tryOptimistic(ctx, guesser, isLoose, batch)
 			cached = written
 			if done || err != nil {
 				return err
 			}
 		}
-		tracked := &trackingTx{Tx: tx, brief: wait == waitBriefly}
+		tracked := &trackingTx{Tx: tx, brief: wait == waitBriefly, isLoose: isLoose}
 		if b.isOptimistic {
 			tracked.guessedFrom = b.rows
 		}
@@ -301,8 +303,8 @@ func (b *Batcher[R]) transact(ctx context.Context, wait lockWait, take func() []
 
 // tryOptimistic decides a batch on cached rows, and writes it on the condition that they are unchanged. It returns these rows as the
 // batch leaves them. If it is not done and has no error, nothing was written, and the batch must read.
-func (b *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, batch []R) (_ []CachedRow, done bool, err error) {
-	optimistic := &optimisticTx{Tx: tx, known: b.rows}
+func (b *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, isLoose bool, batch []R) (_ []CachedRow, done bool, err error) {
+	optimistic := &optimisticTx{Tx: tx, known: b.rows, isLoose: isLoose}
 	tracked := &trackingTx{Tx: optimistic}
 	if b.execute(ctx, tracked, batch) != nil || !optimistic.insertsAllAbsent() {
 		return nil, false, nil

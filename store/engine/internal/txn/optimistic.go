@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
 // An optimisticTx is a transaction that reads nothing. It assumes that cached rows are unchanged, and that no other row exists yet
@@ -13,6 +14,7 @@ import (
 type optimisticTx struct {
 	driver.Tx // for the time and for notices
 	known     *RowCache
+	isLoose   bool // see [driver.LooseGuesser]
 
 	same   []driver.Same              // the cached rows that Read has returned; the database must confirm them
 	cached []cacheKey                 // where the cache has those rows
@@ -22,10 +24,27 @@ type optimisticTx struct {
 
 var errMustRead = errors.New("engine: the request must read")
 
+// comparedColumns returns how many of the first columns of a cached row a guess depends on.
+//
+// A loose guess leaves out the queue entry of an owner, which relays change between any two commits. The batch sees an
+// empty entry, so it queues the owner for any new effect. The driver carries that out only if the stored entry has no
+// kind, and keeps the end of a lease or a delay. That is what the batch would have decided after a read, and it happens
+// under the row's lock: a settlement either comes later and finds the effect, or has already emptied the entry.
+func comparedColumns(q *driver.Query, isLoose bool) int {
+	if isLoose && q == &schema.LockOwner.Query {
+		return schema.QueueEntryStart
+	}
+	return len(q.Table.Columns)
+}
+
 func (o *optimisticTx) Read(_ context.Context, reads ...*driver.Read) error {
 	for _, r := range reads {
 		r.Found = driver.Rows{Width: len(r.Shown())}
 		same := driver.Same{Table: r.Table, Lock: r.Lock, Rows: driver.Rows{Width: len(r.Table.Columns)}}
+		compared := comparedColumns(r.Query, o.isLoose)
+		if compared < same.Width {
+			same.Compared = compared
+		}
 		for i := range r.LookUps.Len() {
 			at := lookUpKey(r.Query, r.LookUps.Row(i)...)
 			switch {
@@ -35,7 +54,7 @@ func (o *optimisticTx) Read(_ context.Context, reads ...*driver.Read) error {
 					return errMustRead
 				}
 				o.cached = append(o.cached, at)
-				copy(r.Add(), entry.row)
+				copy(r.Add(), entry.row[:compared])
 			case !r.Single() || len(o.writes) > 0: // no insert confirms an empty range, and a read must see earlier writes
 				return errMustRead
 			default:

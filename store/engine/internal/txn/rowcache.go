@@ -139,7 +139,7 @@ func (r *RowCache) noteFailedGuess(same []cacheKey) {
 	}
 }
 
-// noteRead adjusts the trust in a row that a batch has read instead of guessing it.
+// noteRead adjusts the trust in a row that a batch has read instead of guessing it. row has the compared columns.
 func (r *RowCache) noteRead(q *driver.Query, row []any) {
 	at := rowKey(q, row)
 	r.mu.Lock()
@@ -148,7 +148,7 @@ func (r *RowCache) noteRead(q *driver.Query, row []any) {
 	switch {
 	case entry.trust == guessFailed: // also if the row is unchanged: a repeated id fails a guess, and more may follow
 		entry.trust = doubted
-	case entry.trust == doubted && reflect.DeepEqual(entry.row, row):
+	case entry.trust == doubted && reflect.DeepEqual(entry.row[:len(row)], row):
 		entry.trust = trusted
 	default:
 		return
@@ -197,7 +197,7 @@ func RecallKey[R any](r *RowCache, q *table.Query[R], lookUp R) (key int64, ok b
 	return Recall(r, q, lookUp).Key()
 }
 
-// RecallOwner returns an owner as the process has seen it last, or the zero row.
+// RecallOwner returns an owner as the process has seen it last, or the zero row. Its queue entry means nothing.
 func RecallOwner(r *RowCache, id string) (schema.OwnerRow, Recalled) {
 	cached := Recall(r, schema.LockOwner, schema.OwnerRow{ID: id})
 	if cached.row == nil {
@@ -213,19 +213,6 @@ func RememberLaterOwners(r *RowCache, read *table.Read[schema.OwnerRow]) {
 	for i, owner := range read.Rows() {
 		if known, cached := RecallOwner(r, owner.ID); known.Position < owner.Position {
 			cached.Refresh(slices.Clone(read.Found.Row(i))) // a clone, so that the other rows can be freed
-		}
-	}
-}
-
-// RefreshOwners updates the cached rows of owners whose queue entries a transaction has changed, unless they have moved
-// since. Otherwise the next commit of each would first fail with the old row.
-func RefreshOwners(r *RowCache, owners []schema.OwnerRow) {
-	for _, owner := range owners {
-		if owner.IsReserved() { // it takes no commits
-			continue
-		}
-		if known, cached := RecallOwner(r, owner.ID); known.Key == owner.Key && known.Position == owner.Position {
-			cached.Refresh(table.Put(schema.OwnerTable, owner).Rows.Row(0))
 		}
 	}
 }

@@ -15,6 +15,7 @@ type trackingTx struct {
 	byKey  map[primaryKey]int // positions in cached
 
 	guessedFrom *RowCache // learns whether its rows were current; nil unless the batch reads instead of guessing
+	isLoose     bool      // see [comparedColumns]
 }
 
 type primaryKey struct {
@@ -43,7 +44,7 @@ func (t *trackingTx) Read(ctx context.Context, reads ...*driver.Read) error {
 		for i := 0; isCached(r.Query) && i < r.Found.Len(); i++ {
 			t.add(r.Query, r.Found.Row(i))
 			if t.guessedFrom != nil {
-				t.guessedFrom.noteRead(r.Query, r.Found.Row(i))
+				t.guessedFrom.noteRead(r.Query, r.Found.Row(i)[:comparedColumns(r.Query, t.isLoose)])
 			}
 		}
 	}

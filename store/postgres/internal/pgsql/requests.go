@@ -1,6 +1,7 @@
 package pgsql
 
 import (
+	"cmp"
 	"math/bits"
 	"slices"
 	"strconv"
@@ -74,8 +75,9 @@ func (t *Texts) Merge(first, second *Statement) bool {
 func (t *Texts) Guess(same []driver.Same, writes []driver.Write) *Statement {
 	shapes, args := make([]shape, 0, MaxShapes), make([]any, 0, 32)
 	for _, s := range same {
-		shapes = append(shapes, shapeOf(t.same(s), s.Rows))
-		args = lists(args, s.Table, s.Table.All(), s.Rows, shapes[len(shapes)-1])
+		table := t.same(s)
+		shapes = append(shapes, shapeOf(table, s.Rows))
+		args = lists(args, s.Table, s.Table.All()[:table.compared], s.Rows, shapes[len(shapes)-1])
 	}
 	shapes, args = appendWrites(shapes, args, writes)
 	made := t.guesses(shapes)
@@ -95,7 +97,8 @@ func appendWrites(shapes []shape, args []any, writes []driver.Write) ([]shape, [
 
 // same returns always the same pointer for a table, by which its text is found again.
 func (t *Texts) same(s driver.Same) *sameTable {
-	kept, _ := t.made.LoadOrStore(sameTable{s.Table, s.Lock}, &sameTable{s.Table, s.Lock})
+	table := sameTable{s.Table, s.Lock, cmp.Or(s.Compared, len(s.Table.Columns))}
+	kept, _ := t.made.LoadOrStore(table, &table)
 	return kept.(*sameTable)
 }
 
