@@ -120,7 +120,7 @@ type Reader interface {
 	NameJobs(ctx context.Context, scopes []countersign.Scope, ids []string) (jobs []occurrence.Occurrence, erased []string, err error)
 
 	// NameEffects returns the kinds of those of these effects that are stored.
-	NameEffects(ctx context.Context, effects []EffectID) (map[EffectID]string, error)
+	NameEffects(ctx context.Context, effects []EffectRef) (map[EffectRef]string, error)
 
 	// Limits.
 

@@ -64,7 +64,7 @@ func (plainReader) NameJobs(context.Context, []countersign.Scope, []string) ([]o
 	return nil, nil, nil
 }
 
-func (plainReader) NameEffects(context.Context, []inspect.EffectID) (map[inspect.EffectID]string, error) {
+func (plainReader) NameEffects(context.Context, []inspect.EffectRef) (map[inspect.EffectRef]string, error) {
 	return nil, nil
 }
 

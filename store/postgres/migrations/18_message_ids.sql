@@ -18,21 +18,6 @@ COMMENT ON COLUMN {s}.message_ids.body_sum IS 'SHA-256 of the message''s body. L
 COMMENT ON COLUMN {s}.message_ids.refused IS '1 if the handler has refused the message';
 COMMENT ON COLUMN {s}.message_ids.published_at IS 'Unix time in µs';
 
--- The new table gets the privileges of answers, because the application may have another role than the migration.
-DO $$
-DECLARE
-  granted record;
-BEGIN
-  FOR granted IN
-    SELECT a.privilege_type, CASE WHEN a.grantee = 0 THEN 'PUBLIC' ELSE a.grantee::pg_catalog.regrole::text END AS grantee
-    FROM pg_catalog.pg_class c, pg_catalog.aclexplode(COALESCE(c.relacl, pg_catalog.acldefault('r', c.relowner))) a
-    WHERE c.oid = '{s}.answers'::pg_catalog.regclass
-      AND a.grantee <> (SELECT relowner FROM pg_catalog.pg_class WHERE oid = '{s}.message_ids'::pg_catalog.regclass)
-  LOOP
-    EXECUTE pg_catalog.format('GRANT %s ON {s}.message_ids TO %s', granted.privilege_type, granted.grantee);
-  END LOOP;
-END $$;
-
 ALTER TABLE {s}.dead_letters ADD COLUMN kind_sum bigint;
 COMMENT ON COLUMN {s}.dead_letters.kind_sum IS 'a hash of the message''s kind, as in message_ids';
 ALTER TABLE {s}.dead_letters ADD COLUMN pruning text COLLATE "C";
@@ -105,18 +90,19 @@ BEGIN
   END LOOP;
 END $$;
 
--- The timers get the privileges of the marks.
+-- The new tables get the privileges of their models, because the application may have another role than the migration.
 DO $$
 DECLARE
   granted record;
 BEGIN
   FOR granted IN
-    SELECT a.privilege_type, CASE WHEN a.grantee = 0 THEN 'PUBLIC' ELSE a.grantee::pg_catalog.regrole::text END AS grantee
-    FROM pg_catalog.pg_class c, pg_catalog.aclexplode(COALESCE(c.relacl, pg_catalog.acldefault('r', c.relowner))) a
-    WHERE c.oid = '{s}.relay_marks'::pg_catalog.regclass
-      AND a.grantee <> (SELECT relowner FROM pg_catalog.pg_class WHERE oid = '{s}.timers'::pg_catalog.regclass)
+    SELECT t.name, a.privilege_type, CASE WHEN a.grantee = 0 THEN 'PUBLIC' ELSE a.grantee::pg_catalog.regrole::text END AS grantee
+    FROM (VALUES ('{s}.message_ids', '{s}.answers'), ('{s}.timers', '{s}.relay_marks')) t (name, model),
+      pg_catalog.pg_class c, pg_catalog.aclexplode(COALESCE(c.relacl, pg_catalog.acldefault('r', c.relowner))) a
+    WHERE c.oid = t.model::pg_catalog.regclass
+      AND a.grantee <> (SELECT relowner FROM pg_catalog.pg_class WHERE oid = t.name::pg_catalog.regclass)
   LOOP
-    EXECUTE pg_catalog.format('GRANT %s ON {s}.timers TO %s', granted.privilege_type, granted.grantee);
+    EXECUTE pg_catalog.format('GRANT %s ON %s TO %s', granted.privilege_type, granted.name, granted.grantee);
   END LOOP;
 END $$;
 

@@ -25,8 +25,7 @@ import (
 var (
 	formerMarksAfter  = table.NewQuery(schema.FormerMarkTable, "", "kind at owner_key effect_id")
 	formerLeasesAfter = table.NewQuery(schema.FormerLeaseTable, "", "owner_key")
-	ownerByKey        = table.NewQuery(schema.OwnerTable, "owner_key", "")
-	lockOwner         = table.With(ownerByKey, table.Locked)
+	lockOwner         = table.With(schema.OwnerByKey, table.Locked)
 	timerByKey        = table.NewQuery(schema.TimerTable, "kind at owner_key effect_id", "")
 	withoutPayload    = table.Show("owner_key effect_id accepted_at kind not_before phase")
 	pendingAfter      = table.NewQuery(schema.OutboxTable, "", "owner_key phase accepted_at effect_id", withoutPayload)
@@ -104,15 +103,13 @@ func AdoptLeases(ctx context.Context, tx driver.Tx, leases []schema.FormerLeaseR
 func routeEffects(ctx context.Context, db driver.Driver, at *position) (isLast bool, err error) {
 	after := schema.EffectRow{Owner: at.Key, Phase: cmp.Or(schema.EffectPhase(at.Phase), schema.EffectQueued)}
 	after.AcceptedAt, after.ID = at.Number, at.Name
-	page := table.Find(pendingAfter, after)
-	page.Limit = pageRows
-	if err := db.Read(ctx, &page.Read); err != nil || page.Found.Len() == 0 {
+	effects, err := table.Get(ctx, db, pendingAfter, pageRows, after)
+	if len(effects) == 0 {
 		return true, err
 	}
-	effects := page.Rows()
 	last := effects[len(effects)-1]
 	*at = position{Part: at.Part, Key: last.Owner, Phase: schema.Phase(last.Phase), Number: last.AcceptedAt, Name: last.ID}
-	if writes, err := planRoutes(ctx, db, ownerByKey, effects); err != nil || writes == nil {
+	if writes, err := planRoutes(ctx, db, schema.OwnerByKey, effects); err != nil || writes == nil {
 		return len(effects) < pageRows, err
 	}
 	return len(effects) < pageRows, change(ctx, db, func(ctx context.Context, tx driver.Tx) error {
@@ -146,7 +143,7 @@ func planRoutes(ctx context.Context, db driver.Reader, byKey *table.Query[schema
 	if err != nil {
 		return nil, err
 	}
-	owners := slices.DeleteFunc(found.Rows(), func(owner schema.OwnerRow) bool { return owner.Closed == schema.OwnerErased })
+	owners := slices.DeleteFunc(found.Rows(), func(owner schema.OwnerRow) bool { return !owner.IsLive() })
 	first, err := outbox.ReadFirstQueued(ctx, db, owners)
 	timers, stored := table.Put(schema.TimerTable), known.Rows()
 	for e := range delayed.Each {

@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/inspect"
+	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -18,8 +20,6 @@ var (
 	effectHeads  = without(schema.EffectByID, "bytes")
 	ownerNames   = table.NewQuery(schema.OwnerTable, "owner_key", "", table.Show("owner_key owner_id"))
 )
-
-var parkedKeys = table.NewQuery(schema.ParkedTable, "owner_key effect_id", "", table.Show("owner_key effect_id"))
 
 // ListEffects implements [inspect.Reader].
 func (in *inspector) ListEffects(ctx context.Context, req inspect.ListEffects) (effects []inspect.Effect, next string, err error) {
@@ -31,50 +31,18 @@ func (in *inspector) ListEffects(ctx context.Context, req inspect.ListEffects) (
 	if err != nil {
 		return nil, "", err
 	}
-	owners := table.Find(ownerRowByKey)
-	parked := table.Find(parkedKeys) // such a row stays after a retry
-	byKey := map[int64]schema.OwnerRow{}
-	for _, row := range rows {
-		parked.Add(schema.ParkedRow{Owner: row.Owner, Effect: row.ID})
-		if _, isAsked := byKey[row.Owner]; !isAsked {
-			byKey[row.Owner] = schema.OwnerRow{}
-			owners.Add(schema.OwnerRow{Key: row.Owner})
-		}
-	}
-	if err := in.db.Read(ctx, &owners.Read, &parked.Read); err != nil {
-		return nil, "", err
-	}
-	for row := range owners.Each {
-		byKey[row.Key] = row
-	}
-	wasParked := map[schema.EffectKey]bool{}
-	for row := range parked.Each {
-		wasParked[schema.EffectKey{Owner: row.Owner, ID: row.Effect}] = true
-	}
-	now, err := in.db.Now(ctx)
+	owners, err := schema.OwnersOf(ctx, in.db, schema.OwnerByKey, rows)
 	if err != nil {
 		return nil, "", err
 	}
-	holders, err := schema.ReadHolders(ctx, in.db, owners.Rows()...)
-	if err != nil {
-		return nil, "", err
+	rows = slices.DeleteFunc(rows, func(e schema.EffectRow) bool {
+		return owners[e.Owner].ID == "" || e.Phase != schema.EffectQueued && e.Phase != schema.EffectDelayed
+	})
+	statuses, err := outbox.Describe(ctx, in.db, owners, rows)
+	for i, status := range statuses {
+		effects = append(effects, inspect.Effect{Owner: owners[rows[i].Owner].ID, EffectStatus: status})
 	}
-	for _, row := range rows {
-		owner := byKey[row.Owner]
-		if owner.ID == "" || row.Phase != schema.EffectQueued && row.Phase != schema.EffectDelayed {
-			continue
-		}
-		status := row.Status()
-		if owner.IsHeld(row.Effect) {
-			status.HeldBy = holders[row.Owner]
-		}
-		if owner.Lease.EffectID == row.ID && row.Phase == schema.EffectQueued {
-			owner.DescribeAttempts(&status, now)
-			status.IsRetried = status.Attempts > 0 && wasParked[schema.EffectKey{Owner: row.Owner, ID: row.ID}]
-		}
-		effects = append(effects, inspect.Effect{Owner: owner.ID, EffectStatus: status})
-	}
-	return effects, next, nil
+	return effects, next, err
 }
 
 // pendingEffects returns a page of the effects without a receipt, owner by owner.
@@ -88,17 +56,12 @@ func (in *inspector) pendingEffects(ctx context.Context, req inspect.ListEffects
 			return nil, "", errCursor
 		}
 	}
-	read := table.Find(pendingAfter, after)
-	read.Limit = req.Limit
-	if err := in.db.Read(ctx, &read.Read); err != nil {
-		return nil, "", err
-	}
-	rows = read.Rows()
+	rows, err = table.Get(ctx, in.db, pendingAfter, req.Limit, after)
 	if len(rows) == req.Limit {
 		last := rows[len(rows)-1]
 		next = fmt.Sprintf("%d.%d.%d.%x", last.Owner, last.Phase, last.AcceptedAt, last.ID)
 	}
-	return rows, next, nil
+	return rows, next, err
 }
 
 // isText reports whether every database can compare a text column with s.
@@ -117,25 +80,24 @@ func (in *inspector) failedEffects(ctx context.Context, req inspect.ListEffects)
 			return nil, "", errCursor
 		}
 	}
-	owners := table.Find(schema.DueOwnersAfter, after)
-	owners.Limit = req.Limit
-	if err := in.db.Read(ctx, &owners.Read); err != nil {
+	owners, err := table.Get(ctx, in.db, schema.DueOwnersAfter, req.Limit, after)
+	if err != nil {
 		return nil, "", err
 	}
-	effects := table.Find(effectHeads)
-	for after = range owners.Each {
-		addFailed(effects, after)
+	if len(owners) == req.Limit {
+		last := owners[len(owners)-1]
+		next = fmt.Sprintf("%d.%d.%x", last.Lease.At.UnixMicro(), last.Key, last.DueKind)
 	}
-	if owners.Found.Len() == req.Limit {
-		next = fmt.Sprintf("%d.%d.%x", after.Lease.At.UnixMicro(), after.Key, after.DueKind)
-	}
-	err = in.db.Read(ctx, &effects.Read)
-	return effects.Rows(), next, err
+	rows, err = table.Get(ctx, in.db, effectHeads, 0, failedOf(owners)...)
+	return rows, next, err
 }
 
-// addFailed adds the look-up for the effect whose attempt has failed last, if the owner has one.
-func addFailed(effects *table.Read[schema.EffectRow], owner schema.OwnerRow) {
-	if owner.Lease.EffectID != "" && owner.Lease.LastError != "" {
-		effects.Add(schema.EffectRow{Owner: owner.Key, Effect: durable.Effect{ID: owner.Lease.EffectID}})
+// failedOf returns the look-ups for the effects whose attempts have failed last, of the owners that have one.
+func failedOf(owners []schema.OwnerRow) (effects []schema.EffectRow) {
+	for _, owner := range owners {
+		if owner.Lease.EffectID != "" && owner.Lease.LastError != "" {
+			effects = append(effects, schema.EffectRow{Owner: owner.Key, Effect: durable.Effect{ID: owner.Lease.EffectID}})
+		}
 	}
+	return effects
 }

@@ -7,15 +7,12 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var (
-	numberAndSum = table.NewQuery(schema.IDTable, "queue_key occurrence_id", "", table.Show("queue_key occurrence_id number payload_sum"))
-	ownerKeyByID = table.With(schema.OwnerByID, table.Show("owner_key owner_id closed"))
-	effectKinds  = table.With(schema.EffectByID, table.Show("owner_key effect_id kind"))
-)
+var numberAndSum = table.NewQuery(schema.IDTable, "queue_key occurrence_id", "", table.Show("queue_key occurrence_id number payload_sum"))
 
 // NameJobs implements [inspect.Reader].
 func (in *inspector) NameJobs(ctx context.Context, scopes []countersign.Scope, ids []string) (jobs []occurrence.Occurrence, erased []string, err error) {
@@ -51,37 +48,11 @@ func (in *inspector) NameJobs(ctx context.Context, scopes []countersign.Scope, i
 }
 
 // NameEffects implements [inspect.Reader].
-func (in *inspector) NameEffects(ctx context.Context, effects []inspect.EffectID) (map[inspect.EffectID]string, error) {
-	owners := table.Find(ownerKeyByID)
-	idsOf := map[string][]string{}
-	for _, e := range effects {
-		if idsOf[e.Owner] == nil {
-			owners.Add(schema.OwnerRow{ID: e.Owner})
-		}
-		idsOf[e.Owner] = append(idsOf[e.Owner], e.ID)
+func (in *inspector) NameEffects(ctx context.Context, effects []inspect.EffectRef) (map[inspect.EffectRef]string, error) {
+	found, err := outbox.FindEffects(ctx, in.db, effects)
+	kinds := map[inspect.EffectRef]string{}
+	for _, e := range found {
+		kinds[inspect.EffectRef{Owner: e.OwnerRow.ID, ID: e.ID}] = e.Kind
 	}
-	if err := in.db.Read(ctx, &owners.Read); err != nil {
-		return nil, err
-	}
-	read := table.Find(effectKinds)
-	names := map[int64]string{}
-	for owner := range owners.Each {
-		if owner.Closed == schema.OwnerErased {
-			continue
-		}
-		names[owner.Key] = owner.ID
-		for _, id := range idsOf[owner.ID] {
-			row := schema.EffectRow{Owner: owner.Key}
-			row.ID = id
-			read.Add(row)
-		}
-	}
-	if err := in.db.Read(ctx, &read.Read); err != nil {
-		return nil, err
-	}
-	kinds := map[inspect.EffectID]string{}
-	for row := range read.Each {
-		kinds[inspect.EffectID{Owner: names[row.Owner], ID: row.ID}] = row.Kind
-	}
-	return kinds, nil
+	return kinds, err
 }

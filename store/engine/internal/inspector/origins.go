@@ -63,7 +63,7 @@ func (s *outboxSample) add(rows []schema.EffectRow) {
 		}
 		if cause := row.Origin.Cause; cause != "" {
 			same := s.byCause[cause]
-			txn.Put(&same, schema.EffectKey{Owner: row.Owner, ID: row.ID}, row)
+			txn.Put(&same, row.Key(), row)
 			s.byCause[cause] = same
 		}
 	}
@@ -88,17 +88,17 @@ func (in *inspector) FindSent(ctx context.Context, req inspect.FindSent) (sent i
 	sortSent(rows, nil)
 	sent.HasMore = len(rows) > req.Limit
 	rows = rows[:min(len(rows), max(req.Limit, table.PageRows))]
-	isApplied, err := in.findApplied(ctx, rows)
+	receipts, err := schema.ReadReceipts(ctx, in.db, rows)
 	if err != nil {
 		return sent, err
 	}
-	sortSent(rows, isApplied)
+	sortSent(rows, receipts)
 	rows = rows[:min(len(rows), req.Limit)]
-	owners, err := ownersOf(ctx, in.db, rows)
+	owners, err := schema.OwnersOf(ctx, in.db, ownerNames, rows)
 	for _, row := range rows {
-		if owner := owners[row.Owner]; owner != "" { // else it was deleted meanwhile
+		if owner := owners[row.Owner].ID; owner != "" { // else it was deleted meanwhile
 			e := inspect.SentEffect{Owner: owner, ID: row.ID, Kind: row.Kind, Tenant: row.Origin.Tenant}
-			e.IsApplied = isApplied[schema.EffectKey{Owner: row.Owner, ID: row.ID}]
+			e.IsApplied = receipts[row.Key()].Outcome == durable.Applied
 			sent.Effects = append(sent.Effects, e)
 		}
 	}
@@ -106,14 +106,14 @@ func (in *inspector) FindSent(ctx context.Context, req inspect.FindSent) (sent i
 }
 
 // sortSent brings effects into the order of [inspect.Sent].
-func sortSent(rows []schema.EffectRow, isApplied map[schema.EffectKey]bool) {
+func sortSent(rows []schema.EffectRow, receipts map[schema.EffectKey]schema.ReceiptRow) {
 	group := func(r schema.EffectRow) int {
 		switch {
 		case r.Phase == schema.EffectParked:
 			return 0
 		case r.ReceiptID == "":
 			return 1
-		case !isApplied[schema.EffectKey{Owner: r.Owner, ID: r.ID}]:
+		case receipts[r.Key()].Outcome != durable.Applied:
 			return 2
 		}
 		return 3
@@ -123,16 +123,6 @@ func sortSent(rows []schema.EffectRow, isApplied map[schema.EffectKey]bool) {
 			cmp.Compare(group(a), group(b)), a.CommittedAt.Compare(b.CommittedAt),
 			cmp.Compare(a.AcceptedAt, b.AcceptedAt), cmp.Compare(a.ID, b.ID), cmp.Compare(a.Owner, b.Owner))
 	})
-}
-
-// findApplied returns those of some effects whose receipts say that they were applied.
-func (in *inspector) findApplied(ctx context.Context, rows []schema.EffectRow) (map[schema.EffectKey]bool, error) {
-	receipts, err := schema.ReadReceipts(ctx, in.db, rows)
-	isApplied := map[schema.EffectKey]bool{}
-	for _, r := range receipts {
-		isApplied[schema.EffectKey{Owner: r.Owner, ID: r.EffectID}] = r.Outcome == durable.Applied
-	}
-	return isApplied, err
 }
 
 // sampleOutbox takes steps 1 to 3.
@@ -181,12 +171,9 @@ func (in *inspector) sampleStuck(ctx context.Context, s *outboxSample) error {
 	if err := in.db.Read(ctx, &parked.Read, &owners.Read); err != nil {
 		return err
 	}
-	effects := table.Find(originByID)
+	effects := table.Find(originByID, failedOf(owners.Rows())...)
 	for row := range parked.Each {
 		effects.Add(schema.EffectRow{Owner: row.Owner, Effect: durable.Effect{ID: row.Effect}})
-	}
-	for owner := range owners.Each {
-		addFailed(effects, owner)
 	}
 	err := in.db.Read(ctx, &effects.Read)
 	s.add(effects.Rows())

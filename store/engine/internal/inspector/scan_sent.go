@@ -46,11 +46,11 @@ func (s *nameScan) outbox(ctx context.Context) {
 		rows := slices.DeleteFunc(page.Rows(), func(r schema.EffectRow) bool {
 			s.tenants[r.Origin.Tenant] = true
 			isWanted := s.ownerKeys[r.Owner] || s.isCaused(r.Origin.Cause) || s.isRelated(r.ID) || s.knownIDs[r.ID]
-			return !isWanted || s.isSent[schema.EffectKey{Owner: r.Owner, ID: r.ID}]
+			return !isWanted || s.isSent[r.Key()]
 		})
-		owners, err := ownersOf(ctx, s.db, rows)
+		owners, err := schema.OwnersOf(ctx, s.db, ownerNames, rows)
 		for _, row := range rows {
-			owner := owners[row.Owner]
+			owner := owners[row.Owner].ID
 			isKnown := s.isFound[countersign.NewSubject(countersign.EffectSubject, owner, row.ID)]
 			isNamed := s.isNamedAfterFound(row.ID) || s.hasID(row.ID) && (reserved.IsOwner(owner) || !isNumber)
 			if owner != "" && (isKnown || isNamed || s.ownerKeys[row.Owner] || s.isCaused(row.Origin.Cause)) {
@@ -65,7 +65,7 @@ func (s *nameScan) addSent(owner string, row schema.EffectRow) {
 	m := sentMessageOf(owner, row)
 	m.Publication = relayrules.PublicationID(s.storeID, owner, row.ID)
 	s.sent = append(s.sent, m)
-	s.isSent[schema.EffectKey{Owner: row.Owner, ID: row.ID}] = true
+	s.isSent[row.Key()] = true
 	s.publications[m.Publication] = true
 	if !s.ownerKeys[row.Owner] { // else the owner stands for it
 		s.add(m.Subject())
@@ -90,12 +90,12 @@ func (in *inspector) ScanUnlinked(ctx context.Context, scopes []countersign.Scop
 			hasLostLink := isJob && (!isStored || phase > schema.Pruned)
 			return r.Origin.Cause != "" && !hasLostLink
 		})
-		owners, err := ownersOf(ctx, in.db, rows)
+		owners, err := schema.OwnersOf(ctx, in.db, ownerNames, rows)
 		if err != nil {
 			return err
 		}
 		return in.readPayloads(ctx, rows, func(r schema.EffectRow) {
-			if owner := owners[r.Owner]; owner != "" {
+			if owner := owners[r.Owner].ID; owner != "" {
 				visit(inspect.UnlinkedMessage{SentMessage: sentMessageOf(owner, r), Payload: r.Payload.Bytes})
 			}
 		})
@@ -175,13 +175,13 @@ func (in *inspector) readPayloads(ctx context.Context, unread []schema.EffectRow
 		}
 		isRead := map[schema.EffectKey]bool{}
 		for row := range rows.Each {
-			isRead[schema.EffectKey{Owner: row.Owner, ID: row.ID}] = true
+			isRead[row.Key()] = true
 			visit(row)
 		}
 		if !rows.Read.Cut() {
 			break
 		}
-		unread = slices.DeleteFunc(unread, func(r schema.EffectRow) bool { return isRead[schema.EffectKey{Owner: r.Owner, ID: r.ID}] })
+		unread = slices.DeleteFunc(unread, func(r schema.EffectRow) bool { return isRead[r.Key()] })
 	}
 	return nil
 }

@@ -21,7 +21,6 @@ const LinkColumns = "queue_key number trigger_id phase at order_key idempotency_
 
 var (
 	jobLinksAfter = table.With(jobNamesAfter, table.Show(LinkColumns))
-	ownerRowByKey = table.NewQuery(schema.OwnerTable, "owner_key", "")
 
 	sequencesOfNamespace = table.NewQuery(schema.SequenceTable, "event_store namespace", "")
 )
@@ -67,25 +66,14 @@ func (in *inspector) ScanSent(ctx context.Context, visit func(inspect.SentMessag
 	}
 	return table.EachPage(ctx, in.db, scannedEffectsAfter, schema.EffectRow{Owner: math.MinInt64}, func(page *table.Read[schema.EffectRow]) error {
 		rows := page.Rows()
-		owners := table.Find(ownerRowByKey)
-		for at, row := range rows {
-			if at == 0 || row.Owner != rows[at-1].Owner {
-				owners.Add(schema.OwnerRow{Key: row.Owner})
-			}
-		}
-		if err := in.db.Read(ctx, &owners.Read); err != nil {
+		owners, err := schema.OwnersOf(ctx, in.db, schema.OwnerByKey, rows)
+		if err != nil {
 			return err
 		}
-		ids := map[int64]string{}
-		for owner := range owners.Each {
-			if owner.Closed != schema.OwnerErased {
-				ids[owner.Key] = owner.ID
-			}
-		}
 		for _, row := range rows {
-			if owner := ids[row.Owner]; owner != "" {
-				m := sentMessageOf(owner, row)
-				m.Publication = relayrules.PublicationID(storeID, owner, row.ID)
+			if owner := owners[row.Owner]; owner.IsLive() {
+				m := sentMessageOf(owner.ID, row)
+				m.Publication = relayrules.PublicationID(storeID, owner.ID, row.ID)
 				visit(m)
 			}
 		}

@@ -106,35 +106,13 @@ func (in *inspector) FindEffectByToken(ctx context.Context, req inspect.FindToke
 		if req.Kind != inspect.PublicationID {
 			rows = slices.DeleteFunc(slices.Clone(rows), func(row schema.EffectRow) bool { return row.ID != req.Token })
 		}
-		owners, err := ownersOf(ctx, in.db, rows)
+		owners, err := schema.OwnersOf(ctx, in.db, ownerNames, rows)
 		for _, row := range rows {
-			owner := owners[row.Owner]
+			owner := owners[row.Owner].ID
 			if owner != "" && (row.ID == req.Token || relayrules.PublicationID(storeID, owner, row.ID) == req.Token) {
 				found = append(found, countersign.NewSubject(countersign.EffectSubject, owner, row.ID))
 			}
 		}
 		return found, err
 	})
-}
-
-// ownersOf returns the ids of the owners of some effects, by their keys. That of a deleted owner is empty.
-func ownersOf(ctx context.Context, db driver.Reader, effects []schema.EffectRow) (map[int64]string, error) {
-	if len(effects) == 0 {
-		return nil, nil
-	}
-	read := table.Find(ownerNames)
-	ids := map[int64]string{}
-	for _, e := range effects {
-		if _, isAsked := ids[e.Owner]; !isAsked {
-			ids[e.Owner] = ""
-			read.Add(schema.OwnerRow{Key: e.Owner})
-		}
-	}
-	if err := db.Read(ctx, &read.Read); err != nil {
-		return nil, err
-	}
-	for row := range read.Each {
-		ids[row.Key] = row.ID
-	}
-	return ids, nil
 }

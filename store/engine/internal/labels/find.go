@@ -8,7 +8,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/inspect"
@@ -17,6 +16,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/inspector"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
+	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -25,9 +25,7 @@ var (
 	labelsOfSubject = table.NewQuery(schema.LabelTable, "subject_hash", "kind key_a key_b key_c")
 	labelsOfTenant  = table.NewQuery(schema.LabelTable, "tenant_hash", "kind key_a key_b key_c")
 
-	ownerByID    = table.NewQuery(schema.OwnerTable, "owner_id", "")
 	jobAt        = table.With(schema.OccurrenceAt, table.Show(inspector.LinkColumns))
-	messageByID  = table.With(schema.EffectByID, table.Show("owner_key effect_id phase committed_at"))
 	answerByID   = table.With(schema.AnswerByID, table.Show("handler message_id answered_at"))
 	failureByID  = table.NewQuery(schema.FailureTable, "handler message_id", "")
 	refusalByID  = table.NewQuery(schema.RefusedTable, "message_key delivery", "")
@@ -118,38 +116,16 @@ func (found records) readJobs(ctx context.Context, db driver.Reader, rows []sche
 }
 
 func (found records) readMessages(ctx context.Context, db driver.Reader, rows []schema.LabelRow) error {
-	owners := table.Find(ownerByID)
-	ids := map[string][]string{} // by owner
+	var refs []inspect.EffectRef
 	for _, row := range rows {
-		if row.Kind != inspect.LabelledMessage {
-			continue
-		}
-		if ids[row.A] == nil {
-			owners.Add(schema.OwnerRow{ID: row.A})
-		}
-		ids[row.A] = append(ids[row.A], row.C)
-	}
-	if len(ids) == 0 {
-		return nil
-	}
-	if err := db.Read(ctx, &owners.Read); err != nil {
-		return err
-	}
-	messages := table.Find(messageByID)
-	names := map[int64]string{}
-	for owner := range owners.Each {
-		if owner.Closed == schema.OwnerErased { // that erasure deletes them
-			continue
-		}
-		names[owner.Key] = owner.ID
-		for _, id := range ids[owner.ID] {
-			messages.Add(schema.EffectRow{Owner: owner.Key, Effect: durable.Effect{ID: id}})
+		if row.Kind == inspect.LabelledMessage {
+			refs = append(refs, inspect.EffectRef{Owner: row.A, ID: row.C})
 		}
 	}
-	err := db.Read(ctx, &messages.Read)
-	for row := range messages.Each {
-		m := inspect.SentMessage{Owner: names[row.Owner], ID: row.ID, IsPending: row.Phase != 0}
-		found[schema.MessageLabelKey(m.Owner, row)] = inspect.Labelled{Record: m.Subject(), Message: m}
+	messages, err := outbox.FindEffects(ctx, db, refs) // the erasure of an owner deletes its messages
+	for _, e := range messages {
+		m := inspect.SentMessage{Owner: e.OwnerRow.ID, ID: e.ID, IsPending: e.Phase != 0}
+		found[schema.MessageLabelKey(m.Owner, e.EffectRow)] = inspect.Labelled{Record: m.Subject(), Message: m}
 	}
 	return err
 }

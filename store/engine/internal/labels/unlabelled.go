@@ -18,7 +18,6 @@ var (
 	jobsAfter     = table.NewQuery(schema.OccurrenceTable, "queue_key", "number", table.Show("queue_key number trigger_id phase"))
 	messagesAfter = table.NewQuery(schema.OutboxTable, "", "owner_key effect_id", table.Show("owner_key effect_id kind committed_at"))
 	lettersAfter  = table.NewQuery(schema.LetterTable, "", "message_key letter_id")
-	ownerByKey    = table.NewQuery(schema.OwnerTable, "owner_key", "")
 )
 
 // ownHandlers begins the names under which the library stores answers of its own.
@@ -105,20 +104,14 @@ func (c *census) jobs(ctx context.Context) error {
 
 func (c *census) messages(ctx context.Context) error {
 	return table.EachPage(ctx, c.db, messagesAfter, schema.EffectRow{Owner: math.MinInt64}, func(page *table.Read[schema.EffectRow]) error {
-		owners := table.Find(ownerByKey)
-		byOwner := map[int64][]schema.EffectRow{}
-		for row := range page.Each {
-			if byOwner[row.Owner] == nil {
-				owners.Add(schema.OwnerRow{Key: row.Owner})
-			}
-			byOwner[row.Owner] = append(byOwner[row.Owner], row)
-		}
-		if err := c.db.Read(ctx, &owners.Read); err != nil {
+		rows := page.Rows()
+		owners, err := schema.OwnersOf(ctx, c.db, schema.OwnerByKey, rows)
+		if err != nil {
 			return err
 		}
-		for owner := range owners.Each {
-			for _, row := range byOwner[owner.Key] {
-				c.pending[schema.MessageLabelKey(owner.ID, row)] = row.Kind
+		for _, row := range rows {
+			if owner := owners[row.Owner].ID; owner != "" {
+				c.pending[schema.MessageLabelKey(owner, row)] = row.Kind
 			}
 		}
 		return c.countPending(ctx)

@@ -64,20 +64,17 @@ func AwaitedEffects(ctx context.Context, l *Ledger, pass int64, cut time.Time) (
 // SaveHandoffOutcomes copies the outcomes of a closed owner's receipts into the records that wait for them, so that erasing the owner
 // does not change how their messages end. It can be repeated.
 func SaveHandoffOutcomes(ctx context.Context, db driver.Driver, owner string) error {
-	owners := table.Find(schema.OwnerByID, schema.OwnerRow{ID: owner})
-	if err := db.Read(ctx, &owners.Read); err != nil || owners.Found.Len() == 0 {
+	row, err := schema.FindOwner(ctx, db, schema.OwnerByID, owner)
+	if err != nil || row.Mode == 0 {
 		return err
 	}
-	ownerKey := owners.Row(0).Key
-	receipts := table.Find(schema.ReceiptsOf, schema.ReceiptRow{Owner: ownerKey})
-	receipts.Limit = 1
-	hasOwnReceipts := owners.Row(0).IsReserved() // see [schema.EffectRow.OwnReceipt]
-	if err := db.Read(ctx, &receipts.Read); err != nil || receipts.Found.Len() == 0 && !hasOwnReceipts {
+	receipts, err := table.Get(ctx, db, schema.ReceiptsOf, 1, schema.ReceiptRow{Owner: row.Key})
+	if err != nil || len(receipts) == 0 && !row.IsReserved() { // see [schema.EffectRow.OwnReceipt]
 		return err
 	}
 	prefix := ack.EffectID(owner, "")
 	var waiting []ack.Record
-	err := EachAwaiting(ctx, db, func(r ack.Record) {
+	err = EachAwaiting(ctx, db, func(r ack.Record) {
 		if strings.HasPrefix(r.Handoff, prefix) && r.HandoffOutcome == "" {
 			waiting = append(waiting, r)
 		}
@@ -86,7 +83,7 @@ func SaveHandoffOutcomes(ctx context.Context, db driver.Driver, owner string) er
 		return err
 	}
 	for _, r := range waiting {
-		effect := schema.EffectRow{Owner: ownerKey, Effect: durable.Effect{ID: strings.TrimPrefix(r.Handoff, prefix)}}
+		effect := schema.EffectRow{Owner: row.Key, Effect: durable.Effect{ID: strings.TrimPrefix(r.Handoff, prefix)}}
 		err := txn.Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
 			return saveHandoffOutcome(ctx, tx, r.Key, effect)
 		}, func(err error) error {
@@ -137,7 +134,7 @@ func saveHandoffOutcome(ctx context.Context, tx driver.Tx, key string, effect sc
 	if err != nil {
 		return err
 	}
-	record.HandoffOutcome = receipts[0].Outcome
+	record.HandoffOutcome = receipts[effect.Key()].Outcome
 	row, err := schema.NewEvidenceRow(record)
 	if err != nil {
 		return err

@@ -10,7 +10,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/relay"
-	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -22,26 +21,22 @@ const hiddenRows = 16
 var (
 	resolutions     = table.With(parkedByID, table.Show("owner_key effect_id resolved_at"))
 	timersAfterKind = table.NewQuery(schema.TimerTable, "", "kind")
-	ownerNames      = table.With(ownerByKey, table.Show("owner_key owner_id"))
 )
 
 // outboxLeads are the rows that lead to pending effects. Each of them can be out of date.
 type outboxLeads struct {
-	owners []schema.OwnerRow
-	timers []schema.TimerRow
-	parked []schema.ParkedRow
-	now    time.Time
+	owners      []schema.OwnerRow
+	dueTimers   []schema.TimerRow // that no claim has queued yet
+	laterTimers []schema.TimerRow
+	parked      []schema.ParkedRow
+	now         time.Time
 }
 
 // A kindBacklog is what was found of one kind of effects.
 type kindBacklog struct {
 	relay.Backlog
-	detail                  inspect.EffectDetail
-	owners                  map[int64]bool
-	failed                  map[int64]bool // those of them whose first effect has failed
-	heldOwners              []int64        // whose key a parked message of this kind holds
-	dueTimers               int            // that no claim has queued yet
-	oldest, failing, holder schema.EffectKey
+	detail inspect.EffectDetail
+	owners map[int64]bool
 }
 
 // kindBacklogs are the backlogs by their kinds.
@@ -77,21 +72,19 @@ func readBacklogs(ctx context.Context, db driver.Driver, countsPending bool) (al
 		return nil, err
 	}
 	kinds := kindBacklogs{}
-	isCut, err := kinds.follow(ctx, db, leads)
+	firstOf, err := kinds.follow(ctx, db, leads)
 	if err != nil {
 		return nil, err
 	}
-	if err := kinds.name(ctx, db); err != nil {
-		return nil, err
-	}
+	isCut := max(len(leads.owners), len(leads.dueTimers)) >= relay.MaxBacklog // more owners can be waiting
 	if countsPending {
-		if err := kinds.countPending(ctx, db, leads.now, !isCut); err != nil {
+		if err := kinds.countPending(ctx, db, leads, firstOf, !isCut); err != nil {
 			return nil, err
 		}
 	}
 	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
 		b := kinds[kind]
-		b.detail.IsCut = isCut || len(leads.timers) >= relay.MaxBacklog || len(leads.parked) == relay.MaxBacklog
+		b.detail.IsCut = isCut || len(leads.dueTimers)+len(leads.laterTimers) >= relay.MaxBacklog || len(leads.parked) == relay.MaxBacklog
 		all = append(all, inspect.EffectBacklog{Backlog: b.Backlog, Detail: b.detail})
 	}
 	return all, nil
@@ -109,17 +102,23 @@ func readLeads(ctx context.Context, db driver.Reader) (outboxLeads, error) {
 		return outboxLeads{}, err
 	}
 	due := owners.Rows()
-	for n := 0; n < relay.MaxKinds && owners.Found.Len() == owners.Limit; n++ {
-		owners = table.Find(schema.DueOwnersAfter, behindKind(due[len(due)-1].Kind()))
-		owners.Limit = hiddenRows
-		if err := db.Read(ctx, &owners.Read); err != nil {
+	for n, isFull := 0, len(due) == relay.MaxBacklog; n < relay.MaxKinds && isFull; n++ {
+		hidden, err := table.Get(ctx, db, schema.DueOwnersAfter, hiddenRows, behindKind(due[len(due)-1].Kind()))
+		if err != nil {
 			return outboxLeads{}, err
 		}
-		due = append(due, owners.Rows()...)
+		due, isFull = append(due, hidden...), len(hidden) == hiddenRows
 	}
 	now, err := db.Now(ctx)
-	leads := outboxLeads{due, timers.Rows(), parked.Rows(), now}
-	if err == nil && len(leads.timers) == relay.MaxBacklog && leads.timers[relay.MaxBacklog-1].At <= now.UnixMicro() {
+	leads := outboxLeads{owners: due, parked: parked.Rows(), now: now}
+	for timer := range timers.Each {
+		if timer.At <= now.UnixMicro() {
+			leads.dueTimers = append(leads.dueTimers, timer)
+		} else {
+			leads.laterTimers = append(leads.laterTimers, timer)
+		}
+	}
+	if err == nil && len(leads.dueTimers) == relay.MaxBacklog {
 		err = leads.addHiddenTimers(ctx, db)
 	}
 	return leads, err
@@ -135,8 +134,8 @@ func (l *outboxLeads) addHiddenTimers(ctx context.Context, db driver.Reader) err
 		}
 		var first schema.TimerRow
 		for first = range next.Each {
-			if first.At <= l.now.UnixMicro() && !slices.Contains(l.timers, first) {
-				l.timers = append(l.timers, first)
+			if first.At <= l.now.UnixMicro() && !slices.Contains(l.dueTimers, first) {
+				l.dueTimers = append(l.dueTimers, first)
 			}
 		}
 		next = table.Find(timersAfterKind, first)
@@ -144,145 +143,110 @@ func (l *outboxLeads) addHiddenTimers(ctx context.Context, db driver.Reader) err
 	return nil
 }
 
-// follow counts the effects that leads point to, and reports whether more owners can be waiting.
-func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outboxLeads) (isCut bool, err error) {
-	first, err := ReadFirstQueued(ctx, db, leads.owners)
-	if err != nil {
-		return false, err
-	}
-	retries := table.Find(resolutions) // only an effect that was tried before can have been parked
-	for _, owner := range leads.owners {
-		if row, isQueued := first[owner.Key]; isQueued && owner.Lease.IsRepeated(row.Effect) {
-			retries.Add(schema.ParkedRow{Owner: owner.Key, Effect: row.ID})
-		}
-	}
+// follow counts the effects that leads point to. It returns the first queued effect of each owner that waits for a relay
+// or for a parked message.
+func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outboxLeads) (firstOf map[int64]schema.EffectRow, err error) {
 	parked := table.Find(effectStates)
-	parkedOwners := table.Find(ownerByKey)
+	others := table.Find(schema.OwnerByKey)
 	for _, row := range leads.parked {
 		parked.Add(effectOf(row.Owner, row.Effect))
-		parkedOwners.Add(schema.OwnerRow{Key: row.Owner})
+		others.Add(schema.OwnerRow{Key: row.Owner})
 	}
-	if err := db.Read(ctx, &retries.Read, &parked.Read, &parkedOwners.Read); err != nil {
-		return false, err
-	}
-	retriedAt := map[int64]time.Time{}
-	for row := range retries.Each {
-		retriedAt[row.Owner] = row.ResolvedAt
-	}
-	for _, owner := range leads.owners {
-		if row, isQueued := first[owner.Key]; isQueued {
-			k.of(row.Kind).addWaiting(row, retriedAt[owner.Key])
-			if owner.Lease.EffectID == row.ID && owner.Lease.LastError != "" {
-				k.of(row.Kind).addFailed(row, owner.Lease)
-			}
+	for _, timer := range leads.dueTimers {
+		if k[timer.Kind] == nil { // only the first of its kind can be the oldest
+			others.Add(schema.OwnerRow{Key: timer.Owner})
+			k.of(timer.Kind)
 		}
 	}
-	dueTimers := 0
-	for _, timer := range leads.timers {
-		row := effectOf(timer.Owner, timer.Effect)
-		if row.NotBefore = time.UnixMicro(timer.At).UTC(); row.NotBefore.After(leads.now) {
-			k.of(timer.Kind).addLater(row)
-			continue
-		}
-		k.of(timer.Kind).addWaiting(row, time.Time{})
-		k.of(timer.Kind).dueTimers++
-		dueTimers++
+	if err := db.Read(ctx, &parked.Read, &others.Read); err != nil {
+		return nil, err
 	}
-	held := slices.DeleteFunc(parkedOwners.Rows(), func(owner schema.OwnerRow) bool { return owner.HeldAt == 0 })
-	behind, err := ReadFirstQueued(ctx, db, held)
-	if err != nil {
-		return false, err
+	held := slices.DeleteFunc(others.Rows(), func(owner schema.OwnerRow) bool { return owner.HeldAt == 0 })
+	if firstOf, err = ReadFirstQueued(ctx, db, append(held, leads.owners...)); err != nil {
+		return nil, err
+	}
+	if err := k.addQueued(ctx, db, leads.owners, firstOf); err != nil {
+		return nil, err
+	}
+	owners := ownersByKey(others)
+	for _, timer := range leads.dueTimers {
+		k.of(timer.Kind).addWaiting(owners[timer.Owner].ID, effectOf(timer.Owner, timer.Effect), time.UnixMicro(timer.At).UTC())
+	}
+	for _, timer := range leads.laterTimers {
+		b := k.of(timer.Kind)
+		if b.detail.Later++; b.detail.Later == 1 {
+			b.detail.Next = time.UnixMicro(timer.At).UTC()
+		}
 	}
 	for row := range parked.Each {
 		if row.Phase == schema.EffectParked { // else somebody has recorded a receipt for it
-			k.of(row.Kind).Parked++
-		}
-		if next, isWaiting := behind[row.Owner]; isWaiting && ownerWithKey(held, row.Owner).HeldAt == row.AcceptedAt {
-			k.of(row.Kind).addHolder(row, next)
+			k.of(row.Kind).addParked(owners[row.Owner], row, firstOf[row.Owner])
 		}
 	}
-	return max(len(leads.owners), dueTimers) >= relay.MaxBacklog, nil
+	return firstOf, nil
 }
 
-// name reads the ids of the owners whose effects are reported.
-func (k kindBacklogs) name(ctx context.Context, db driver.Reader) error {
-	names := map[int64]string{}
-	for _, b := range k {
-		names[b.oldest.Owner] = ""
-		names[b.failing.Owner] = ""
-		names[b.holder.Owner] = ""
-	}
-	delete(names, 0)
-	owners := table.Find(ownerNames)
-	for key := range names {
-		owners.Add(schema.OwnerRow{Key: key})
-	}
-	if err := db.Read(ctx, &owners.Read); err != nil {
-		return err
-	}
-	for row := range owners.Each {
-		names[row.Key] = row.ID
-	}
-	for _, b := range k {
-		b.FailingOwner = names[b.failing.Owner]
-		if owner := names[b.holder.Owner]; owner != "" {
-			b.detail.Holder = countersign.NewSubject(countersign.EffectSubject, owner, b.holder.ID)
-		}
-		if owner := names[b.oldest.Owner]; owner != "" {
-			b.detail.Oldest = countersign.NewSubject(countersign.EffectSubject, owner, b.oldest.ID)
+// addQueued counts the first effects of due owners. If an operator has retried one, it waits since then: no relay could
+// have sent it while it was parked.
+func (k kindBacklogs) addQueued(ctx context.Context, db driver.Reader, owners []schema.OwnerRow, firstOf map[int64]schema.EffectRow) error {
+	retries := table.Find(resolutions) // only an effect that was tried before can have been parked
+	for _, owner := range owners {
+		if row, isQueued := firstOf[owner.Key]; isQueued && owner.Lease.IsRepeated(row.Effect) {
+			retries.Add(schema.ParkedRow{Owner: owner.Key, Effect: row.ID})
 		}
 	}
-	return nil
+	err := db.Read(ctx, &retries.Read)
+	retryOf := reasonsByEffect(retries)
+	for _, owner := range owners {
+		if row, isQueued := firstOf[owner.Key]; isQueued {
+			k.of(row.Kind).addWaiting(owner.ID, row, later(later(row.CommittedAt, row.NotBefore), retryOf[row.Key()].ResolvedAt))
+			if owner.Lease.EffectID == row.ID && owner.Lease.LastError != "" {
+				k.of(row.Kind).addFailed(owner)
+			}
+		}
+	}
+	return err
 }
 
 func (k kindBacklogs) of(kind string) *kindBacklog {
 	if k[kind] == nil {
-		k[kind] = &kindBacklog{Backlog: relay.Backlog{Kind: kind}, owners: map[int64]bool{}, failed: map[int64]bool{}}
+		k[kind] = &kindBacklog{Backlog: relay.Backlog{Kind: kind}, owners: map[int64]bool{}}
 	}
 	return k[kind]
 }
 
-// addWaiting counts an effect that is due. If an operator has retried it, it waits since then: no relay could have sent it while
-// it was parked.
-func (b *kindBacklog) addWaiting(row schema.EffectRow, retriedAt time.Time) {
-	key := schema.EffectKey{Owner: row.Owner, ID: row.ID}
+// addWaiting counts an effect that is due. owner is "" if it was deleted meanwhile.
+func (b *kindBacklog) addWaiting(owner string, row schema.EffectRow, since time.Time) {
 	b.owners[row.Owner] = true
 	b.Owners = len(b.owners)
-	since := later(later(row.CommittedAt, row.NotBefore), retriedAt)
-	if b.Since.IsZero() || since.Before(b.Since) {
+	if owner != "" && (b.Since.IsZero() || since.Before(b.Since)) {
 		b.Since = since
-		b.oldest = key
+		b.detail.Oldest = countersign.NewSubject(countersign.EffectSubject, owner, row.ID)
 	}
 }
 
-// addFailed counts a waiting effect whose last attempt has failed. lease is that of its owner.
-func (b *kindBacklog) addFailed(row schema.EffectRow, lease relayrules.OwnerLease) {
-	b.failed[row.Owner] = true
-	b.detail.Retrying = len(b.failed)
+// addFailed counts an owner whose last attempt has failed.
+func (b *kindBacklog) addFailed(owner schema.OwnerRow) {
+	lease := owner.Lease
+	b.detail.Retrying++
 	isFirst := b.detail.RetryAt.IsZero() || lease.At.Before(b.detail.RetryAt)
 	if lease.Relay == "" && isFirst { // otherwise an attempt is under way, and the time is the end of its lease
 		b.detail.RetryAt = lease.At
 	}
 	if b.Error == "" {
-		b.failing = schema.EffectKey{Owner: row.Owner, ID: row.ID}
-		b.FailingEffect = row.ID
-		b.Error = lease.LastError
+		b.FailingOwner, b.FailingEffect, b.Error = owner.ID, lease.EffectID, lease.LastError
 	}
 }
 
-// addHolder counts a parked message for which others wait. next is the first of them.
-func (b *kindBacklog) addHolder(parked, next schema.EffectRow) {
-	b.heldOwners = append(b.heldOwners, parked.Owner)
+// addParked counts a parked effect. next is the first queued one of its owner, or the zero value.
+func (b *kindBacklog) addParked(owner schema.OwnerRow, parked, next schema.EffectRow) {
+	b.Parked++
+	if next.ID == "" || owner.HeldAt != parked.AcceptedAt {
+		return
+	}
 	b.detail.HeldKeys++
 	if b.detail.HeldSince.IsZero() || next.CommittedAt.Before(b.detail.HeldSince) {
 		b.detail.HeldSince = next.CommittedAt
-		b.holder = schema.EffectKey{Owner: parked.Owner, ID: parked.ID}
-	}
-}
-
-func (b *kindBacklog) addLater(timer schema.EffectRow) {
-	b.detail.Later++
-	if b.detail.Next.IsZero() || timer.NotBefore.Before(b.detail.Next) {
-		b.detail.Next = timer.NotBefore
+		b.detail.Holder = countersign.NewSubject(countersign.EffectSubject, owner.ID, parked.ID)
 	}
 }

@@ -45,14 +45,13 @@ func (r *Relays) repairTimes(ctx context.Context, found *dueOwners) (hasChanged 
 }
 
 func (r *Relays) repairNextPage(ctx context.Context, now time.Time) (hasChanged, isLast bool, err error) {
-	page := table.Find(firstDue, r.clock.last)
-	page.Limit = repairPage
-	if err := r.db.Read(ctx, &page.Read); err != nil {
+	page, err := table.Get(ctx, r.db, firstDue, repairPage, r.clock.last)
+	if err != nil {
 		return false, false, err
 	}
 	last := r.clock.last
 	var ahead []int64
-	for last = range page.Each {
+	for _, last = range page {
 		if last.Lease.IsAhead(now) {
 			ahead = append(ahead, last.Key)
 		}
@@ -64,7 +63,7 @@ func (r *Relays) repairNextPage(ctx context.Context, now time.Time) (hasChanged,
 		}
 	}
 	r.clock.last = last
-	return len(ahead) > 0, page.Found.Len() < repairPage, nil
+	return len(ahead) > 0, len(page) < repairPage, nil
 }
 
 // bringBack makes owners due now. It leaves a locked owner to the next repair, which that owner asks for.

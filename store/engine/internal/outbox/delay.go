@@ -28,42 +28,32 @@ func (r *Relays) WakeEffect(ctx context.Context, req relay.WakeEffect) error {
 	if err := r.check(ctx, cmp.Or(durable.CheckOwner(owner), countersign.CheckIdentity("effect id", id), act.Check())); err != nil {
 		return err
 	}
-	var result inspect.DelayResult
-	err := r.change(ctx, "end delay", func(ctx context.Context, tx driver.Tx) (err error) {
-		result, err = endDelay(ctx, tx, owner, id, act)
-		return err
-	})
-	switch {
-	case err != nil || result.Outcome == inspect.EffectIsDue:
-		return err
-	case result.Outcome != inspect.DelayEnded:
-		return &inspect.NotDelayedError{DelayResult: result}
+	err := r.change(ctx, "end delay", func(ctx context.Context, tx driver.Tx) error { return endDelay(ctx, tx, owner, id, act) })
+	if err == nil {
+		r.changed(ownerrows.EffectsNotice)
 	}
-	r.changed(ownerrows.EffectsNotice)
-	return nil
+	return err
 }
 
-func endDelay(ctx context.Context, tx driver.Tx, owner, id string, act audit.Act) (inspect.DelayResult, error) {
-	unknown := inspect.DelayResult{Outcome: inspect.EffectIsUnknown}
-	owners, messages, err := lockMessages(ctx, tx, []inspect.EffectRef{{Owner: owner, ID: id}})
-	if err != nil || len(messages) == 0 || owners[0].Closed == schema.OwnerErased {
-		return unknown, err
+func endDelay(ctx context.Context, tx driver.Tx, owner, id string, act audit.Act) error {
+	owners, messages, now, err := lockMessages(ctx, tx, inspect.EffectRef{Owner: owner, ID: id})
+	if err != nil || len(messages) == 0 {
+		return cmp.Or[error](err, &inspect.NotDelayedError{DelayResult: inspect.DelayResult{Outcome: inspect.EffectIsUnknown}})
 	}
 	first, err := ReadFirstQueued(ctx, tx, owners)
 	if err != nil {
-		return unknown, err
-	}
-	now, err := tx.Now(ctx)
-	if err != nil {
-		return unknown, err
+		return err
 	}
 	row := owners[0]
 	result := decideDelay(messages[0].EffectRow, first[row.Key].ID, row.QueueEntry, eventrules.Microseconds(now))
+	if result.Outcome == inspect.EffectIsDue {
+		return nil
+	}
 	if result.Outcome != inspect.DelayEnded {
-		return result, nil
+		return &inspect.NotDelayedError{DelayResult: result}
 	}
 	row.Lease.At = now // the attempts stay, so the effect is parked after as many as before
 	tx.Notify(ownerrows.EffectsNotice)
 	entry := table.Update(schema.OwnerTable, ownerrows.SetQueueEntry, row)
-	return result, tx.Write(ctx, entry.Write, acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))
+	return tx.Write(ctx, entry.Write, acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))
 }

@@ -50,7 +50,7 @@ func (r *Relays) resolve(ctx context.Context, req relay.ResolveParked, action st
 // resolveParked is the body of the transaction.
 func resolveParked(ctx context.Context, tx driver.Tx, req relay.ResolveParked, action string) error {
 	notParked := &relay.NotParkedError{Owner: req.Owner, EffectID: req.EffectID}
-	owners, messages, err := lockMessages(ctx, tx, []inspect.EffectRef{{Owner: req.Owner, ID: req.EffectID}})
+	owners, messages, now, err := lockMessages(ctx, tx, inspect.EffectRef{Owner: req.Owner, ID: req.EffectID})
 	if err != nil || len(messages) == 0 || messages[0].Phase != schema.EffectParked {
 		return cmp.Or[error](err, notParked)
 	}
@@ -59,10 +59,6 @@ func resolveParked(ctx context.Context, tx driver.Tx, req relay.ResolveParked, a
 	taken := table.Find(receiptIDs, schema.ReceiptRow{Owner: owner.Key, Receipt: durable.Receipt{ID: e.ID}})
 	if err := tx.Read(ctx, &reasons.Read, &taken.Read); err != nil || reasons.Found.Len() == 0 {
 		return cmp.Or[error](err, notParked)
-	}
-	now, err := tx.Now(ctx)
-	if err != nil {
-		return err
 	}
 	w := newEffectWrites(now)
 	switch {
@@ -98,31 +94,27 @@ func (r *Relays) ListParked(ctx context.Context, req relay.ListParked) (relay.Pa
 	}
 	page := relay.Page{Parked: []relay.Parked{}}
 	for {
-		read := table.Find(parkedAfter, after)
-		read.Limit = limit - len(page.Parked)
-		if err := r.db.Read(ctx, &read.Read); err != nil {
+		wanted := limit - len(page.Parked)
+		rows, err := table.Get(ctx, r.db, parkedAfter, wanted, after)
+		if err != nil {
 			return relay.Page{}, err
 		}
-		rows := read.Rows()
-		owners := table.Find(ownerByKey)
+		owners := table.Find(schema.OwnerByKey)
 		effects := table.Find(effectsByID)
 		for _, row := range rows {
 			owners.Add(schema.OwnerRow{Key: row.Owner})
-			effects.Add(schema.EffectRow{Owner: row.Owner, Effect: durable.Effect{ID: row.Effect}})
+			effects.Add(effectOf(row.Owner, row.Effect))
 		}
 		if err := r.db.Read(ctx, &owners.Read, &effects.Read); err != nil {
 			return relay.Page{}, err
 		}
-		byKey := map[int64]schema.OwnerRow{}
-		for row := range owners.Each {
-			byKey[row.Key] = row
-		}
-		found := map[schema.ParkedRow]schema.EffectRow{}
+		byKey := ownersByKey(owners)
+		found := map[schema.EffectKey]schema.EffectRow{}
 		for row := range effects.Each {
-			found[schema.ParkedRow{Owner: row.Owner, Effect: row.ID}] = row
+			found[row.Key()] = row
 		}
 		for _, row := range rows {
-			e, known := found[schema.ParkedRow{Owner: row.Owner, Effect: row.Effect}]
+			e, known := found[schema.EffectKey{Owner: row.Owner, ID: row.Effect}]
 			if !known && effects.Read.Cut() {
 				page.Next = cursorOf(after)
 				return page, nil
@@ -135,7 +127,7 @@ func (r *Relays) ListParked(ctx context.Context, req relay.ListParked) (relay.Pa
 				})
 			}
 		}
-		if len(rows) < read.Limit {
+		if len(rows) < wanted {
 			return page, nil
 		}
 		if len(page.Parked) == limit {

@@ -5,7 +5,6 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"time"
 
 	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/store/driver"
@@ -29,45 +28,40 @@ var (
 	pendingAfter = table.NewQuery(schema.OutboxTable, "", "owner_key phase accepted_at effect_id", table.Show(pendingColumns))
 )
 
-// countPending sets how many effects of each kind are due. hasAllOwners says that k has every owner with such effects.
+// countPending sets how many effects of each kind are due. firstOf is a result of follow, and hasAllOwners says that it
+// has every owner with queued effects. Then the count never reads the timers whose time has not come, which can be many.
+// Otherwise, as for messages without a key, it reads the first pending effects of all owners.
 //
 // A count that is cut is cut for all kinds, because the effects that it has not read can have any kind.
-func (k kindBacklogs) countPending(ctx context.Context, db driver.Reader, now time.Time, hasAllOwners bool) error {
-	count := k.countOfOwners
-	if !hasAllOwners {
-		count = countOfAll
+func (k kindBacklogs) countPending(ctx context.Context, db driver.Reader, leads outboxLeads, firstOf map[int64]schema.EffectRow, hasAllOwners bool) (err error) {
+	count := func(row schema.EffectRow) {
+		if row.Phase == schema.EffectQueued || row.Phase == schema.EffectDelayed && !row.NotBefore.After(leads.now) {
+			k.of(row.Kind).detail.Pending++
+		}
 	}
-	counts, isCut, err := count(ctx, db, now)
-	if err != nil {
-		return err
-	}
-	for kind, n := range counts {
-		k.of(kind).detail.Pending = n
+	var rows []schema.EffectRow
+	var isCut bool
+	if hasAllOwners {
+		for _, timer := range leads.dueTimers {
+			k.of(timer.Kind).detail.Pending++
+		}
+		for _, owner := range slices.Sorted(maps.Keys(firstOf)) {
+			rows = append(rows, schema.EffectRow{Owner: owner, Phase: schema.EffectQueued})
+		}
+		rows, err = eachQueued(ctx, db, rows, maxPending, count)
+		isCut = len(rows) > 0
+	} else {
+		rows, err = table.Get(ctx, db, pendingAfter, maxPending, schema.EffectRow{Owner: math.MinInt64, Phase: schema.EffectQueued})
+		for _, row := range rows {
+			count(row)
+		}
+		isCut = len(rows) == maxPending
 	}
 	for _, b := range k {
 		b.detail.Pending = max(b.detail.Pending, b.Owners) // a count that is cut can have missed these
 		b.detail.IsPendingCut = isCut
 	}
-	return nil
-}
-
-// countOfOwners counts the due effects of the owners in k, by kind. It never reads the timers whose time has not come, which can be many.
-func (k kindBacklogs) countOfOwners(ctx context.Context, db driver.Reader, _ time.Time) (counts map[string]int, isCut bool, err error) {
-	counts = map[string]int{}
-	owners := map[int64]bool{}
-	for kind, b := range k {
-		counts[kind] = b.dueTimers
-		maps.Copy(owners, b.owners)
-		for _, owner := range b.heldOwners {
-			owners[owner] = true
-		}
-	}
-	var cursors []schema.EffectRow
-	for _, owner := range slices.Sorted(maps.Keys(owners)) {
-		cursors = append(cursors, schema.EffectRow{Owner: owner, Phase: schema.EffectQueued})
-	}
-	unfinished, err := eachQueued(ctx, db, cursors, maxPending, func(row schema.EffectRow) { counts[row.Kind]++ })
-	return counts, len(unfinished) > 0, err
+	return err
 }
 
 // CountBehind implements the port's method of that name.
@@ -120,22 +114,4 @@ func eachQueued(ctx context.Context, db driver.Reader, cursors []schema.EffectRo
 		limit -= read.Found.Len()
 	}
 	return cursors, nil
-}
-
-// countOfAll counts the due effects among the first pending ones of all owners, by kind. It is for a backlog with more owners than
-// leads were read, as that of messages without a key.
-func countOfAll(ctx context.Context, db driver.Reader, now time.Time) (counts map[string]int, isCut bool, err error) {
-	read := table.Find(pendingAfter, schema.EffectRow{Owner: math.MinInt64, Phase: schema.EffectQueued})
-	read.Limit = maxPending
-	if err := db.Read(ctx, &read.Read); err != nil {
-		return nil, false, err
-	}
-	counts = map[string]int{}
-	for row := range read.Each {
-		isDueTimer := row.Phase == schema.EffectDelayed && !row.NotBefore.After(now)
-		if row.Phase == schema.EffectQueued || isDueTimer {
-			counts[row.Kind]++
-		}
-	}
-	return counts, read.Found.Len() == maxPending, nil
 }

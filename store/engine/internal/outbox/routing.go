@@ -35,11 +35,16 @@ func ReadFirstQueued(ctx context.Context, db driver.Reader, owners []schema.Owne
 		read.Add(schema.EffectRow{Owner: owner.Key, Phase: schema.EffectQueued})
 	}
 	err := db.Read(ctx, &read.Read)
+	return firstByOwner(read), err
+}
+
+// firstByOwner returns the result of a read with one effect for each owner, by the owners' keys.
+func firstByOwner(read *table.Read[schema.EffectRow]) map[int64]schema.EffectRow {
 	first := make(map[int64]schema.EffectRow, read.Found.Len())
 	for row := range read.Each {
 		first[row.Owner] = row
 	}
-	return first, err
+	return first
 }
 
 // RouteAfterReceipts routes the owners for whose earlier effects the batch has written receipts.

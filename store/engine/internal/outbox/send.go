@@ -181,47 +181,37 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 
 // lockOwners returns the owners that exist, by id. It reads nothing if all are new.
 func (s *sending) lockOwners(ctx context.Context, tx driver.Tx) (map[string]schema.OwnerRow, error) {
-	locked := table.Find(schema.LockOwner)
+	var ids []schema.OwnerRow
 	for _, o := range s.owners {
 		if s.mayExist(o) {
-			locked.Add(schema.OwnerRow{ID: o.id})
+			ids = append(ids, schema.OwnerRow{ID: o.id})
 		}
 	}
-	if locked.LookUps.Len() == 0 {
-		return nil, nil
-	}
-	if err := tx.Read(ctx, &locked.Read); err != nil {
-		return nil, err
-	}
-	owners := make(map[string]schema.OwnerRow, locked.Found.Len())
-	for row := range locked.Each {
+	locked, err := table.Get(ctx, tx, schema.LockOwner, 0, ids...)
+	owners := make(map[string]schema.OwnerRow, len(locked))
+	for _, row := range locked {
 		owners[row.ID] = row
 	}
-	return owners, nil
+	return owners, err
 }
 
 // readStored returns the messages that were sent before. It reads nothing if all are new.
 func (s *sending) readStored(ctx context.Context, tx driver.Tx, owners map[string]schema.OwnerRow) (map[schema.EffectKey]durable.Effect, error) {
-	read := table.Find(schema.EffectByID)
+	var ids []schema.EffectRow
 	for _, o := range s.owners {
 		owner, exists := owners[o.id]
 		for _, m := range o.messages {
 			if exists && (s.isRepeated || !m.isNew) {
-				read.Add(schema.EffectRow{Owner: owner.Key, Effect: durable.Effect{ID: m.ID}})
+				ids = append(ids, effectOf(owner.Key, m.ID))
 			}
 		}
 	}
+	found, err := table.Get(ctx, tx, schema.EffectByID, 0, ids...)
 	stored := map[schema.EffectKey]durable.Effect{}
-	if read.LookUps.Len() == 0 {
-		return stored, nil
+	for _, row := range found {
+		stored[row.Key()] = row.Effect
 	}
-	if err := tx.Read(ctx, &read.Read); err != nil {
-		return nil, err
-	}
-	for row := range read.Each {
-		stored[schema.EffectKey{Owner: row.Owner, ID: row.ID}] = row.Effect
-	}
-	return stored, nil
+	return stored, err
 }
 
 // decideSend returns the rows of an owner's messages that are not stored yet, and adds them to stored. Each has a position of

@@ -34,12 +34,11 @@ func (r *Relays) queueTimers(ctx context.Context, due *dueOwners, req relay.Clai
 	for _, after := range due.timers {
 		after.Effect = "" // so the page begins with that timer
 		for seen := 0; seen < maxCandidates; seen += timersAtOnce {
-			page := table.Find(query, after)
-			page.Limit = timersAtOnce
-			if err := r.db.Read(ctx, &page.Read); err != nil {
+			page, err := table.Get(ctx, r.db, query, timersAtOnce, after)
+			if err != nil {
 				return false, err
 			}
-			timers := slices.DeleteFunc(page.Rows(), func(t schema.TimerRow) bool { return t.At > due.now.UnixMicro() })
+			timers := slices.DeleteFunc(page, func(t schema.TimerRow) bool { return t.At > due.now.UnixMicro() })
 			isQueued, err := r.queueIfFree(ctx, timers)
 			if _, isBusy := errors.AsType[*store.BusyError](err); err != nil && (!isBusy || req.Wait == 0) {
 				return false, err
@@ -70,7 +69,7 @@ func (r *Relays) queueIfFree(ctx context.Context, timers []schema.TimerRow) (has
 		if err != nil {
 			return err
 		}
-		others := table.Find(ownerByKey)
+		others := table.Find(schema.OwnerByKey)
 		for key := range keys {
 			if _, isFree := free[key]; !isFree {
 				others.Add(schema.OwnerRow{Key: key})
@@ -117,8 +116,7 @@ func queueLocked(ctx context.Context, tx driver.Tx, owners []schema.OwnerRow, ti
 	w := newEffectWrites(now)
 	for e := range effects.Each {
 		owner := ownerWithKey(owners, e.Owner)
-		isLive := owner != nil && owner.Closed != schema.OwnerErased // the effects of an erased owner may not be deleted yet
-		if isLive && e.Phase == schema.EffectDelayed && slices.Contains(timers, schema.TimerOf(e.Owner, e.Effect)) {
+		if owner != nil && owner.IsLive() && e.Phase == schema.EffectDelayed && slices.Contains(timers, schema.TimerOf(e.Owner, e.Effect)) {
 			w.queue(owner, e.Effect)
 		}
 	}

@@ -2,9 +2,12 @@ package prune
 
 import (
 	"context"
+	"maps"
+	"slices"
 
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 )
 
 // reservedOwners deletes the owners of message keys whose messages are all pruned, also if an older release has pruned them.
@@ -18,6 +21,10 @@ func (p *pruning) reservedOwners(ctx context.Context) (end bool, err error) {
 		return next == "", err
 	}
 	return next == "", p.change(ctx, func(ctx context.Context, tx driver.Tx) error {
-		return outbox.DeleteEmptyReserved(ctx, tx, empty)
+		free, err := ownerrows.LockFree(ctx, tx, slices.Values(empty)) // a locked one is about to get a message
+		if err != nil {
+			return err
+		}
+		return outbox.DeleteIfEmpty(ctx, tx, maps.Values(free))
 	})
 }

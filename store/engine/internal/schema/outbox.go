@@ -141,22 +141,26 @@ func EmptyPayload() durable.Payload {
 }
 
 // ReadReceipts returns the receipts of effects, without their payloads. It reads only those that have rows.
-func ReadReceipts(ctx context.Context, db driver.Reader, effects []EffectRow) (receipts []ReceiptRow, err error) {
-	read := table.Find(ReceiptHeads)
+func ReadReceipts(ctx context.Context, db driver.Reader, effects []EffectRow) (map[EffectKey]ReceiptRow, error) {
+	receipts := map[EffectKey]ReceiptRow{}
+	var ids []ReceiptRow
 	for _, e := range effects {
 		if own, isOwn := e.OwnReceipt(); isOwn {
 			own.Payload = durable.Payload{}
-			receipts = append(receipts, own)
+			receipts[e.Key()] = own
 		} else if e.ReceiptID != "" {
-			read.Add(ReceiptRow{Owner: e.Owner, Receipt: durable.Receipt{ID: e.ReceiptID}})
+			ids = append(ids, ReceiptRow{Owner: e.Owner, Receipt: durable.Receipt{ID: e.ReceiptID}})
 		}
 	}
-	if read.LookUps.Len() == 0 {
-		return receipts, nil
+	stored, err := table.Get(ctx, db, ReceiptHeads, 0, ids...)
+	for _, row := range stored {
+		receipts[EffectKey{Owner: row.Owner, ID: row.EffectID}] = row
 	}
-	err = db.Read(ctx, &read.Read)
-	return append(receipts, read.Rows()...), err
+	return receipts, err
 }
+
+// Key returns the name of the effect.
+func (r EffectRow) Key() EffectKey { return EffectKey{Owner: r.Owner, ID: r.ID} }
 
 // Status returns what the row alone says about its effect.
 func (r EffectRow) Status() relay.EffectStatus {

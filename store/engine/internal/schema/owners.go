@@ -1,6 +1,7 @@
 package schema
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
@@ -106,8 +108,9 @@ var (
 		}
 	})
 
-	OwnerByID = table.NewQuery(OwnerTable, "owner_id", "")
-	LockOwner = table.With(OwnerByID, table.Locked)
+	OwnerByID  = table.NewQuery(OwnerTable, "owner_id", "")
+	LockOwner  = table.With(OwnerByID, table.Locked)
+	OwnerByKey = table.NewQuery(OwnerTable, "owner_key", "")
 	// DueOwnersAfter pages through the owners that have something to publish, kind by kind. Begin with [BeforeDueOwners].
 	DueOwnersAfter = table.NewQuery(OwnerTable, "", "due_kind due_at owner_key")
 
@@ -125,6 +128,32 @@ func NewReservedOwner(key int64, id string) OwnerRow {
 	return OwnerRow{Key: key, ID: id, Mode: int64(slices.Index(Modes, durable.Snapshot)), Moved: OwnerReserved}
 }
 
+// FindOwner reads an owner with [OwnerByID] or [LockOwner]. The row has only the id if there is none.
+func FindOwner(ctx context.Context, db driver.Reader, q *table.Query[OwnerRow], id string) (OwnerRow, error) {
+	found, err := table.Get(ctx, db, q, 0, OwnerRow{ID: id})
+	if len(found) == 0 {
+		return OwnerRow{ID: id}, err
+	}
+	return found[0], nil
+}
+
+// OwnersOf reads the owners of some effects with a query by their keys. One that has been deleted has the zero value.
+func OwnersOf(ctx context.Context, db driver.Reader, q *table.Query[OwnerRow], effects []EffectRow) (map[int64]OwnerRow, error) {
+	owners := map[int64]OwnerRow{}
+	var keys []OwnerRow
+	for _, e := range effects {
+		if _, isAsked := owners[e.Owner]; !isAsked {
+			owners[e.Owner] = OwnerRow{}
+			keys = append(keys, OwnerRow{Key: e.Owner})
+		}
+	}
+	found, err := table.Get(ctx, db, q, 0, keys...)
+	for _, owner := range found {
+		owners[owner.Key] = owner
+	}
+	return owners, err
+}
+
 // BeforeDueOwners returns a cursor that comes before all rows of the index owners_due.
 func BeforeDueOwners() OwnerRow { return DueCursor("", time.UnixMicro(math.MinInt64)) }
 
@@ -132,6 +161,9 @@ func BeforeDueOwners() OwnerRow { return DueCursor("", time.UnixMicro(math.MinIn
 func DueCursor(kind string, at time.Time) OwnerRow {
 	return OwnerRow{Key: math.MinInt64, QueueEntry: QueueEntry{DueKind: DueKindOf(kind), Lease: relayrules.OwnerLease{At: at}}}
 }
+
+// IsLive reports whether the owner exists, and is not erased. The records of an erased one may not be deleted yet.
+func (r OwnerRow) IsLive() bool { return r.Mode != 0 && r.Closed != OwnerErased }
 
 // HasKey reports whether the owner carries the messages of one key, which a parked message holds up.
 func (r OwnerRow) HasKey() bool { return r.IsReserved() && reserved.KeyOf(r.ID) != "" }

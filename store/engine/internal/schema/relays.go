@@ -1,14 +1,12 @@
 package schema
 
 import (
-	"context"
 	"strings"
 	"time"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
@@ -99,36 +97,6 @@ func (q QueueEntry) IsLeased(now time.Time) bool { return q.Lease.Relay != "" &&
 // IsDelayed reports whether relays leave the owner alone after a failure.
 func (q QueueEntry) IsDelayed(now time.Time) bool {
 	return q.Lease.Relay == "" && q.Lease.At.After(now) && !q.IsDue(now)
-}
-
-// DescribeAttempts sets the attempts in the status of the queued effect that the lease names.
-func (q QueueEntry) DescribeAttempts(s *relay.EffectStatus, now time.Time) {
-	s.Attempts = q.Lease.Attempts
-	s.Error = q.Lease.LastError
-	s.RetryAt = q.Lease.At
-	s.IsDelayed = q.Lease.LastError != "" && q.IsDelayed(now)
-}
-
-var parkedFrom = table.NewQuery(OutboxTable, "owner_key phase", "accepted_at", table.Show("owner_key effect_id"))
-
-// ReadHolders returns the ids of the parked messages that hold the keys of some owners, by the owners' keys.
-func ReadHolders(ctx context.Context, db driver.Reader, owners ...OwnerRow) (map[int64]string, error) {
-	read := table.Find(parkedFrom)
-	read.Limit = 1
-	for _, owner := range owners {
-		if owner.HeldAt != 0 {
-			read.Add(EffectRow{Owner: owner.Key, Phase: EffectParked, Effect: durable.Effect{AcceptedAt: owner.HeldAt - 1}})
-		}
-	}
-	if read.LookUps.Len() == 0 {
-		return nil, nil
-	}
-	err := db.Read(ctx, &read.Read)
-	holders := map[int64]string{}
-	for row := range read.Each {
-		holders[row.Owner] = row.ID
-	}
-	return holders, err
 }
 
 // TimerOf returns the row for an effect with a time of its own.

@@ -140,3 +140,16 @@ func EachPage[R any](ctx context.Context, r driver.Reader, q *Query[R], after R,
 		after = page.Row(PageRows - 1)
 	}
 }
+
+// Get returns what a query finds, up to limit rows for each look-up unless that is 0. Without look-ups it reads nothing.
+func Get[R any](ctx context.Context, r driver.Reader, q *Query[R], limit int, lookUps ...R) ([]R, error) {
+	if len(lookUps) == 0 {
+		return nil, nil
+	}
+	read := Find(q, lookUps...)
+	read.Limit = limit
+	if err := r.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	return read.Rows(), nil
+}

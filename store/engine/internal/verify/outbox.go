@@ -14,7 +14,6 @@ var (
 	effectReceipt = table.With(schema.EffectByID, table.Show("owner_key effect_id phase receipt_id"))
 	timerByKey    = table.NewQuery(schema.TimerTable, "kind at owner_key effect_id", "")
 	parkedByID    = table.NewQuery(schema.ParkedTable, "owner_key effect_id", "", table.Show("owner_key effect_id resolved_at"))
-	ownerByKey    = table.NewQuery(schema.OwnerTable, "owner_key", "")
 )
 
 func (c *ownerCheck) effect(r *schema.EffectRow) {
@@ -72,7 +71,7 @@ func (v *verifier) timers(ctx context.Context) error {
 			if e != nil {
 				return
 			}
-			refer(v, ownerByKey, schema.OwnerRow{Key: m.Owner}, func(o *schema.OwnerRow) {
+			refer(v, schema.OwnerByKey, schema.OwnerRow{Key: m.Owner}, func(o *schema.OwnerRow) {
 				if o != nil && o.Closed != schema.OwnerErased {
 					v.wrong(0, "timer_missing", fmt.Sprintf("owner %q, effect %q", o.ID, m.Effect), "relays wait for this timer, which does not exist")
 				}

@@ -1,4 +1,0 @@
-package inspect
-
-// An EffectID names an effect among those of all owners.
-type EffectID struct{ Owner, ID string }
