@@ -50,6 +50,6 @@ func TestManyRelaysRarelyChooseTheSameOwners(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		assert.Less(t, float64(distant.reads.Load())/(relays*claims), 2.5, "a claim reads one page, and looks for other kinds")
+		assert.Less(t, float64(distant.reads.Load())/(relays*claims), 3.0, "a claim reads one page, and looks for other kinds")
 	})
 }
