@@ -15,6 +15,8 @@ import (
 const (
 	fullGroup   = MaxOwners     // so many settlements wait for no others
 	maxSettling = 2 * MaxOwners // with so many unfinished settlements, a relay claims nothing
+
+	lastGroupTimeout = 500 * time.Millisecond // a store that hangs delays the stop by no more than this
 )
 
 // A groupStore is the port of a store that is built on the engine.
@@ -91,7 +93,7 @@ func (s *settling) gather(full <-chan struct{}) {
 
 // settleTogether returns nil unless the store has given a verdict for each task.
 func (s *settling) settleTogether(tasks []*task) (verdicts []error) {
-	if s.store == nil || s.run.isStopping() {
+	if s.store == nil {
 		return nil
 	}
 	all := make([]SettleEffects, len(tasks))
@@ -100,6 +102,10 @@ func (s *settling) settleTogether(tasks []*task) (verdicts []error) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.run.ctx), s.attemptTimeout())
 	defer cancel()
+	if s.run.isStopping() {
+		ctx, cancel = context.WithTimeout(ctx, lastGroupTimeout)
+		defer cancel()
+	}
 	verdicts, _ = s.store.SettleManyEffects(ctx, all) // after an error each task tries alone, and reports its own
 	return verdicts
 }

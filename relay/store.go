@@ -260,7 +260,7 @@ func (r SettleEffects) Check() error {
 	if n := len(r.Results); n > MaxEffects {
 		return &countersign.LimitError{Field: "results", Unit: "items", Limit: MaxEffects, Actual: int64(n)}
 	}
-	known := map[string]bool{}
+	known := make(map[string]bool, len(r.Results))
 	for _, res := range r.Results {
 		if err := countersign.CheckIdentity("effect id", res.EffectID); err != nil {
 			return err

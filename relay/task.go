@@ -64,17 +64,21 @@ func (t *task) end() {
 
 // publishAll publishes the effects one after another. The first failure ends that.
 func (t *task) publishAll(publish PublisherFunc) {
+	var p *Publication
+	var began time.Time
+	fail := func(err error) {
+		t.bulkhead.record(t.place, time.Since(began), err)
+		t.settle(p, err)
+	}
+	calls := runner.NewHandOver(t.ctx, t.o.Timeout, fail)
+	defer calls.Close()
 	for i := range t.Publications {
-		p := &t.Publications[i]
+		p = &t.Publications[i]
 		if t.isStopped() || i > 0 && !t.bulkhead.proceed(t.place, p.Effect.Kind) {
 			break
 		}
-		began := time.Now()
-		fail := func(err error) {
-			t.bulkhead.record(t.place, time.Since(began), err)
-			t.settle(p, err)
-		}
-		result, err := t.attempt(*p, publish, fail)
+		began = time.Now()
+		result, err := t.attempt(calls, *p, publish)
 		if err != nil {
 			fail(err)
 			return
@@ -86,11 +90,11 @@ func (t *task) publishAll(publish PublisherFunc) {
 }
 
 // attempt publishes an effect, and returns how that has ended. If the publisher keeps or ends the goroutine, attempt
-// does not return, and another goroutine continues the task with takeOver.
-func (t *task) attempt(p Publication, publish PublisherFunc, takeOver func(err error)) (Result, error) {
+// does not return, and another goroutine continues the task.
+func (t *task) attempt(calls *runner.HandOver, p Publication, publish PublisherFunc) (Result, error) {
 	var known durable.Outcome
 	t.logContext.Set(t.ctx) // a look-up can fail before the publisher is called
-	err := runner.CallOrHandOver(t.ctx, t.o.Timeout, takeOver, func(ctx context.Context) (err error) {
+	err := calls.Call(func(ctx context.Context) (err error) {
 		if p.Repeated && t.o.Lookup != nil {
 			if known, err = t.o.Lookup(ctx, p); err != nil || known != "" {
 				return err

@@ -84,7 +84,9 @@ func (t *task) publishTogether(together func(ctx context.Context, t *task, some 
 			req.Results = append(req.Results, Result{EffectID: p.Effect.ID, Outcome: durable.Applied})
 		}
 		inTx := func(ctx context.Context, _ Publication) error { return together(ctx, t, some, req) }
-		return t.attempt(some[len(some)-1], inTx, takeOver)
+		calls := runner.NewHandOver(t.ctx, t.o.Timeout, takeOver)
+		defer calls.Close()
+		return t.attempt(calls, some[len(some)-1], inTx)
 	}
 	oneByOne := func(error) {
 		for _, p := range t.Publications {

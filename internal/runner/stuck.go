@@ -58,25 +58,49 @@ func CallAside(ctx context.Context, limit time.Duration, handler func(ctx contex
 	return <-ended
 }
 
-// CallOrHandOver is like [CallAside], but needs no goroutine for a handler that returns in time. If the handler is stuck
-// or ends its goroutine, CallOrHandOver never returns, and takeOver gets the error in another goroutine.
-func CallOrHandOver(
-	ctx context.Context, limit time.Duration, takeOver func(err error), handler func(ctx context.Context) error,
-) (err error) {
-	var isDecided atomic.Bool
-	handOver := func(err error) {
-		if !isDecided.Swap(true) {
-			go takeOver(err)
-		}
+// A HandOver calls handlers one after another. It is like [CallAside], but needs no goroutine for a handler that returns in time.
+type HandOver struct {
+	ctx       context.Context
+	limit     time.Duration
+	takeOver  func(err error)
+	overdue   *timer.Timer
+	unwatch   func() bool
+	isRunning atomic.Bool // whoever clears it goes on with the caller's work
+}
+
+// NewHandOver returns one whose handlers get ctx and the time limit. Close it after the last one, also if that ends the goroutine.
+func NewHandOver(ctx context.Context, limit time.Duration, takeOver func(err error)) *HandOver {
+	h := &HandOver{ctx: ctx, limit: limit, takeOver: takeOver}
+	h.overdue = timer.AfterFunc(limit+Overtime, func() { h.handOver(ErrStuck) })
+	h.unwatch = context.AfterFunc(ctx, func() { h.overdue.Reset(asideGrace) })
+	return h
+}
+
+// Call calls a handler. If that is stuck or ends its goroutine, Call never returns, and takeOver gets the error in another goroutine.
+func (h *HandOver) Call(handler func(ctx context.Context) error) (err error) {
+	h.isRunning.Store(true)
+	if h.overdue.Reset(h.limit + Overtime); h.ctx.Err() != nil {
+		h.overdue.Reset(asideGrace)
 	}
-	stop := Watchdog(ctx, limit, asideGrace, func() { handOver(ErrStuck) })
-	defer func() {
-		stop()
-		handOver(err) // after runtime.Goexit
-	}()
-	Call(ctx, limit, &err, handler)
-	if isDecided.Swap(true) {
+	defer func() { h.handOver(err) }() // after runtime.Goexit
+	Call(h.ctx, h.limit, &err, handler)
+	if hasFired := !h.overdue.Stop(); hasFired { // it must not hit the next call
+		h.handOver(ErrStuck)
+	}
+	if !h.isRunning.Swap(false) {
 		runtime.Goexit()
 	}
 	return err
+}
+
+func (h *HandOver) handOver(err error) {
+	if h.isRunning.Swap(false) {
+		go h.takeOver(err)
+	}
+}
+
+// Close stops its timer.
+func (h *HandOver) Close() {
+	h.unwatch()
+	h.overdue.Stop()
 }
