@@ -22,6 +22,7 @@ type dueOwners struct {
 	now     time.Time     // the store's, at the last read
 	next    time.Duration // until others are due
 	hasMore bool          // a larger page may find more
+	reuses  int           // see [longQueues]
 
 	hasLeaseAhead bool // see [clockRepair]
 }
@@ -94,6 +95,37 @@ func (d *dueOwners) choose(req relay.ClaimEffects) (chosen []schema.OwnerRow) {
 		best.room--
 	}
 	return chosen
+}
+
+// longQueues is a search that has found more owners of each due kind than a claim takes. A claim then only locks windows. So the
+// next ones need no search, and work that turns up meanwhile waits for a few claims.
+type longQueues struct {
+	due    *dueOwners
+	relay  string
+	kinds  []string
+	readAt time.Time // by the clock of the process
+	now    time.Time // by that of the store
+}
+
+const (
+	mostReuses = 4
+	reuseTime  = 100 * time.Millisecond
+)
+
+// serve reports whether a claim can do without a search, and prepares due for it.
+func (q *longQueues) serve(req relay.ClaimEffects) bool {
+	d, age := q.due, time.Since(q.readAt)
+	hasRoom := false
+	for kind, owners := range d.byKind {
+		if len(owners) > 0 && len(owners) <= req.Owners {
+			return false
+		}
+		hasRoom = hasRoom || len(owners) > 0 && roomOf(req.KindLimits, kind, req.Owners) > 0
+	}
+	d.reuses++
+	d.now = q.now.Add(age)
+	isSame := req.Wait > 0 && req.Relay == q.relay && slices.Equal(req.Kinds, q.kinds)
+	return isSame && hasRoom && d.reuses <= mostReuses && age < min(d.next, reuseTime) && len(d.suspects)+len(d.timers) == 0
 }
 
 // roomOf returns the limit of a kind, or otherwise if it has none.

@@ -118,6 +118,9 @@ func (l *claimLocks) noteConflict() {
 
 // skipped returns the candidates that the transaction has not locked.
 func (l *claimLocks) skipped() []schema.OwnerRow {
+	if l.due.reuses > 0 { // they were claimed long ago
+		return nil
+	}
 	return without(l.candidates, func(owner schema.OwnerRow) bool { return l.isLocked[owner.Key] })
 }
 

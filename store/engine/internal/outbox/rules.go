@@ -47,23 +47,20 @@ func chooseEffects(owner schema.OwnerRow, queued []schema.EffectRow, isCut bool,
 			c.lease = c.lease.Begin(queued[0].Effect)
 		}
 	}
-	effects := make([]durable.Effect, 0, len(queued))
-	for _, row := range queued {
-		if len(effects) >= c.lease.Limit(queued[0].Effect, req) || !serves(req, row.Kind) {
-			break
-		}
-		effects = append(effects, row.Effect)
+	n := 0
+	for n < len(queued) && n < c.lease.Limit(queued[0].Effect, req) && serves(req, queued[n].Kind) {
+		n++
 	}
 	switch {
 	case len(queued) == 0 && !isCut: // a relay whose lease has ended can still settle it
 		c.lease.At = time.Time{}
-	case len(effects) == 0: // another relay has the kind of the first effect, or it must be looked at again
+	case n == 0: // another relay has the kind of the first effect, or it must be looked at again
 		c.lease.At = now
 		c.wakesRelays = true
 	default:
 		c.risk = riskOf(c.lease, req.AttemptLimit)
-		c.lease = c.lease.Claim(req, effects, now)
-		c.effects = queued[:len(effects)]
+		c.lease = c.lease.Claim(req, []durable.Effect{queued[n-1].Effect}, now) // only the last one counts
+		c.effects = queued[:n]
 	}
 	return c
 }
@@ -98,7 +95,8 @@ func serves(req relay.ClaimEffects, kind string) bool {
 // claimed returns the chosen effects as the relay gets them.
 func (c choice) claimed(storeID, owner string, labels effectLabels) relay.Claimed {
 	claimed := relay.Claimed{Lease: relay.Lease{Owner: owner, Epoch: c.lease.Epoch}, Publications: make([]relay.Publication, 0, len(c.effects))}
-	for i, row := range c.effects {
+	for i := range c.effects {
+		row := &c.effects[i]
 		p := relay.Publication{
 			ID:          relayrules.PublicationID(storeID, owner, row.ID),
 			Owner:       owner,
@@ -107,7 +105,7 @@ func (c choice) claimed(storeID, owner string, labels effectLabels) relay.Claime
 			Repeated:    c.lease.IsRepeated(row.Effect),
 			CommittedAt: row.CommittedAt,
 			Trace:       row.Trace,
-			Label:       labels.toPassOn(owner, row),
+			Label:       labels.toPassOn(owner, *row),
 		}
 		if i == 0 { // the lease counts only the attempts of the first effect
 			p.Attempt = c.lease.Attempts

@@ -2,6 +2,7 @@ package outbox
 
 import (
 	"context"
+	"time"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store/driver"
@@ -9,7 +10,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var runOf = table.With(queuedStates, table.Show("owner_key effect_id accepted_at kind phase"))
+var runOf = table.With(queuedStates, table.Show("owner_key effect_id accepted_at kind"))
 
 // A settledOwner is an owner that a settlement has locked, and what it has read under that lock.
 //
@@ -18,17 +19,33 @@ var runOf = table.With(queuedStates, table.Show("owner_key effect_id accepted_at
 // effect is next. That saves a second read after the receipts are written.
 type settledOwner struct {
 	schema.OwnerRow
-	run      []schema.EffectRow // their phases follow the decisions
-	isWhole  bool               // the owner has no other queued effects
-	others   []schema.EffectRow // that requests name
-	takenIDs []string           // of receipts
+	run      []effectState // their phases follow the decisions
+	isWhole  bool          // the owner has no other queued effects
+	others   []effectState // that requests name
+	takenIDs []string      // of receipts
 
 	isSettled bool
 }
 
+// An effectState is what a settlement needs of an effect's row, which is four times as large.
+type effectState struct {
+	ID, Kind   string
+	AcceptedAt uint64
+	Phase      schema.EffectPhase
+	notBefore  *time.Time // nil in a run, whose effects have no timers
+}
+
+func (e *effectState) effect() durable.Effect {
+	effect := durable.Effect{ID: e.ID, Kind: e.Kind, AcceptedAt: e.AcceptedAt}
+	if e.notBefore != nil {
+		effect.NotBefore = *e.notBefore
+	}
+	return effect
+}
+
 // find returns an effect that a request names, or nil if it doesn't exist.
-func (o *settledOwner) find(id string) *schema.EffectRow {
-	for _, rows := range [][]schema.EffectRow{o.run, o.others} {
+func (o *settledOwner) find(id string) *effectState {
+	for _, rows := range [][]effectState{o.run, o.others} {
 		for i := range rows {
 			if rows[i].ID == id {
 				return &rows[i]
@@ -42,7 +59,7 @@ func (o *settledOwner) find(id string) *schema.EffectRow {
 func (o *settledOwner) firstQueued() (first durable.Effect, isKnown bool) {
 	for i := range o.run {
 		if o.run[i].Phase == schema.EffectQueued {
-			return o.run[i].Effect, true
+			return o.run[i].effect(), true
 		}
 	}
 	return durable.Effect{}, o.isWhole
@@ -54,8 +71,7 @@ func (o *settledOwner) inferRun() bool {
 	if !o.IsReserved() || o.Position != 1 || o.DueKind == "" || o.Lease.Relay == "" {
 		return false
 	}
-	only := durable.Effect{ID: o.Lease.EffectID, AcceptedAt: 1, Kind: o.Kind()}
-	o.run = []schema.EffectRow{{Owner: o.Key, Effect: only, Phase: schema.EffectQueued}}
+	o.run = []effectState{{ID: o.Lease.EffectID, Kind: o.Kind(), AcceptedAt: 1, Phase: schema.EffectQueued}}
 	o.isWhole = true
 	return true
 }
@@ -88,10 +104,11 @@ func readRuns(ctx context.Context, tx driver.Tx, owners map[int64]*settledOwner,
 	if err := tx.Read(ctx, &runs.Read, &taken.Read); err != nil {
 		return err
 	}
-	rows := runs.Rows()
-	for i := range rows { // those of one owner follow each other
-		o := owners[rows[i].Owner]
-		o.run = rows[i-len(o.run) : i+1]
+	states := make([]effectState, 0, runs.Found.Len())
+	for row := range runs.Each { // those of one owner follow each other
+		o := owners[row.Owner]
+		states = append(states, effectState{ID: row.ID, Kind: row.Kind, AcceptedAt: row.AcceptedAt, Phase: schema.EffectQueued})
+		o.run = states[len(states)-len(o.run)-1:]
 	}
 	for key := range isAsked {
 		owners[key].isWhole = len(owners[key].run) < runs.Limit
@@ -121,7 +138,8 @@ func readOthers(ctx context.Context, tx driver.Tx, owners map[int64]*settledOwne
 	}
 	err := tx.Read(ctx, &others.Read)
 	for row := range others.Each {
-		owners[row.Owner].others = append(owners[row.Owner].others, row)
+		o := owners[row.Owner]
+		o.others = append(o.others, effectState{row.ID, row.Kind, row.AcceptedAt, row.Phase, &row.NotBefore})
 	}
 	return err
 }

@@ -188,7 +188,7 @@ func (s *settlement) decide(w *effectWrites) {
 	var other durable.Effect
 	failed := o.find(req.Failed + req.Interrupted)
 	if failed != nil {
-		other = failed.Effect
+		other = failed.effect()
 	}
 	lease, err := relayrules.Settle(&o.Lease, req, other, w.now)
 	if s.Err = err; err != nil {
@@ -197,9 +197,9 @@ func (s *settlement) decide(w *effectWrites) {
 	s.HasWrites = true
 	o.Lease = lease
 	o.isSettled = true
-	park := func(e *schema.EffectRow, reason string) {
+	park := func(e *effectState, reason string) {
 		if e.Phase == schema.EffectQueued {
-			s.parks = append(s.parks, w.park(&o.OwnerRow, e.Effect, reason))
+			s.parks = append(s.parks, w.park(&o.OwnerRow, e.effect(), reason))
 			e.Phase = schema.EffectParked
 		}
 	}
@@ -209,7 +209,7 @@ func (s *settlement) decide(w *effectWrites) {
 		case slices.Contains(o.takenIDs, e.ID):
 			park(e, (&durable.IdentityConflictError{Kind: durable.ReceiptIdentity, Owner: o.ID, ID: e.ID}).Error())
 		default:
-			w.end(&o.OwnerRow, e.Effect, e.ID, result)
+			w.end(&o.OwnerRow, e.effect(), e.ID, result)
 			e.Phase = 0
 		}
 	}

@@ -16,11 +16,20 @@ type Receipts struct {
 	ended  *table.Write[schema.EffectRow]
 	rows   *table.Write[schema.ReceiptRow]
 	timers *table.Write[schema.TimerRow]
+	last   *ownReceipt // most messages of a settlement share it
+}
+
+type ownReceipt struct {
+	id      string
+	outcome durable.Outcome
+	at      time.Time
 }
 
 // NewReceipts returns empty writes.
 func NewReceipts() Receipts {
-	return Receipts{table.Update(schema.OutboxTable, receiveEffect), table.Insert(schema.ReceiptTable), table.Delete(schema.TimerTable)}
+	return Receipts{
+		table.Update(schema.OutboxTable, receiveEffect), table.Insert(schema.ReceiptTable), table.Delete(schema.TimerTable), new(ownReceipt),
+	}
 }
 
 // Grow makes room for n more effects.
@@ -31,7 +40,10 @@ func (w Receipts) Grow(n int) { table.Grow(&w.ended.Write, n) }
 func (w Receipts) Add(owner *schema.OwnerRow, e durable.Effect, receipt durable.Receipt, now time.Time) {
 	ended := schema.EffectRow{Owner: owner.Key, Effect: e, ReceiptID: receipt.ID}
 	if owner.IsReserved() && receipt.ID == e.ID && receipt.Payload.Equal(schema.EmptyPayload()) {
-		ended.ReceiptID = schema.OwnReceiptID(receipt.Outcome, now)
+		if w.last.outcome != receipt.Outcome || !w.last.at.Equal(now) {
+			*w.last = ownReceipt{schema.OwnReceiptID(receipt.Outcome, now), receipt.Outcome, now}
+		}
+		ended.ReceiptID = w.last.id
 	} else {
 		w.rows.Add(schema.ReceiptRow{Owner: owner.Key, Receipt: receipt, CommittedAt: now})
 	}
