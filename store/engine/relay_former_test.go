@@ -50,7 +50,7 @@ func newFormerOutbox(t *testing.T) formerOutbox {
 	snapshots, receipts := table.Insert(schema.SnapshotTable), table.Insert(schema.ReceiptTable)
 	marks, leases := table.Insert(schema.FormerMarkTable), table.Insert(schema.FormerLeaseTable)
 	add := func(key string, lease relayrules.OwnerLease, phases ...schema.EffectPhase) int64 {
-		owner := schema.NewReservedOwner(int64(owners.Rows.Len()+1), relay.OwnerOfKey(key))
+		owner := schema.OwnerRow{Key: int64(owners.Rows.Len() + 1), ID: relay.OwnerOfKey(key), Mode: 2, Moved: schema.FormerlyReserved}
 		for _, phase := range phases {
 			owner.Position++
 			e := durable.Effect{ID: fmt.Sprint(owner.Position), Kind: "mail", AcceptedAt: owner.Position, Payload: schema.EmptyPayload()}

@@ -43,6 +43,7 @@ ALTER TABLE {s}.owners
   ADD COLUMN given bigint,
   ADD COLUMN through bigint,
   ADD COLUMN held_at bigint;
+COMMENT ON COLUMN {s}.owners.mode IS '1 event history, 2 snapshot, 3 a key of sent messages';
 COMMENT ON COLUMN {s}.owners.due_kind IS 'a colon, and the kind of its first queued effect; null if a relay could publish nothing';
 COMMENT ON COLUMN {s}.owners.due_at IS 'when a relay can claim it: now, after a delay, or when the lease ends. Unix time in µs';
 COMMENT ON COLUMN {s}.owners.epoch IS 'grows with each claim of a relay';
@@ -136,12 +137,12 @@ WHERE e.phase IS NOT NULL;
 CREATE OR REPLACE VIEW {s}.owner_overview AS
 SELECT
   w.owner_id AS owner,
-  CASE w.mode WHEN 1 THEN 'event_history' WHEN 2 THEN 'snapshot' END AS mode,
+  CASE w.mode WHEN 1 THEN 'event_history' WHEN 2 THEN 'snapshot' WHEN 3 THEN 'snapshot' END AS mode,
   CASE w.closed WHEN 1 THEN 'closed' WHEN 2 THEN 'erased' ELSE 'open' END AS state,
   w.position,
   w.fence,
   pg_catalog.to_timestamp(COALESCE(
-    CASE w.moved WHEN 2 THEN (SELECT max(e.committed_at) FROM {s}.outbox e WHERE e.owner_key = w.owner_key) END,
+    CASE WHEN w.mode = 3 OR w.moved = 2 THEN (SELECT max(e.committed_at) FROM {s}.outbox e WHERE e.owner_key = w.owner_key) END,
     (SELECT h.committed_at FROM {s}.history h WHERE h.owner_key = w.owner_key AND h.position = w.position),
     (SELECT s.committed_at FROM {s}.snapshots s WHERE s.owner_key = w.owner_key)
   ) / 1e6) AS changed_at,

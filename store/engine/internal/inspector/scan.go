@@ -24,7 +24,7 @@ var (
 	messageIDsAfter    = table.NewQuery(schema.MessageIDTable, "", "handler message_id", table.Show("handler message_id"))
 	failureNamesAfter  = table.NewQuery(schema.FailureTable, "", "handler message_id", table.Show("handler message_id"))
 	letterNamesAfter   = table.NewQuery(schema.LetterTable, "", "message_key", table.Show("message_key message_id"))
-	ownerNamesAfter    = table.NewQuery(schema.OwnerTable, "", "owner_key", table.Show("owner_key owner_id moved"))
+	ownerNamesAfter    = table.NewQuery(schema.OwnerTable, "", "owner_key", table.Show("owner_key owner_id mode moved"))
 )
 
 // A nameScan collects the records that have an id in one of their names, and what they have caused.

@@ -14,7 +14,7 @@ import (
 )
 
 // dueColumns tell when an owner is due, whether attempts of it were lost, and whether it is busy.
-const dueColumns = "owner_key position moved due_kind due_at epoch relay effect_id attempts last_error"
+const dueColumns = "owner_key mode position moved due_kind due_at epoch relay effect_id attempts last_error"
 
 var (
 	dueOfKind    = table.NewQuery(schema.OwnerTable, "due_kind", "due_at", table.Show(dueColumns))

@@ -317,10 +317,10 @@ func (b *Batch) headWrites(tx driver.Tx, now time.Time) []driver.Write {
 			continue
 		}
 		row := o.OwnerRow
-		row.Mode = int64(slices.Index(schema.Modes, head.Mode))
+		row.Mode = cmp.Or(o.Mode, int64(slices.Index(schema.Modes, head.Mode)))
 		row.Position = head.Position
 		row.Fence = head.Fence
-		if row.Position != o.Position && o.Moved == 0 {
+		if row.Position != o.Position && o.Moved == 0 && !o.IsReserved() {
 			row.Moved = 1
 			events.NotifyFeed(tx)
 		}

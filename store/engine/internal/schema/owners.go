@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"slices"
 	"time"
 
 	"github.com/countersign/countersign/durable"
@@ -27,7 +26,7 @@ type (
 		Position uint64
 		Fence    uint64
 
-		Moved  int64  // 1 if it has moved since it was listed in the feed, OwnerReserved, or else 0
+		Moved  int64  // 1 if it has moved since it was listed in the feed, FormerlyReserved, or else 0
 		Number int64  // in the feed, plus one; 0 if it was not listed yet
 		Listed uint64 // its position when it was listed
 
@@ -118,14 +117,17 @@ var (
 )
 
 // Modes has each mode at the position that is stored for it.
-var Modes = []durable.Mode{1: durable.EventHistory, 2: durable.Snapshot}
+var Modes = []durable.Mode{1: durable.EventHistory, 2: durable.Snapshot, reservedMode: durable.Snapshot}
 
-// OwnerReserved is OwnerRow.Moved of an owner that carries the messages of relay.Send. No release lists it in the feed.
-const OwnerReserved = 2
+// An owner that carries the messages of relay.Send has one of these. It is never listed in the feed.
+const (
+	reservedMode     = 3 // OwnerRow.Mode, which is in no index
+	FormerlyReserved = 2 // OwnerRow.Moved, if a format up to 7 has created it
+)
 
 // NewReservedOwner returns the row of a reserved owner without messages.
 func NewReservedOwner(key int64, id string) OwnerRow {
-	return OwnerRow{Key: key, ID: id, Mode: int64(slices.Index(Modes, durable.Snapshot)), Moved: OwnerReserved}
+	return OwnerRow{Key: key, ID: id, Mode: reservedMode}
 }
 
 // FindOwner reads an owner with [OwnerByID] or [LockOwner]. The row has only the id if there is none.
@@ -169,7 +171,7 @@ func (r OwnerRow) IsLive() bool { return r.Mode != 0 && r.Closed != OwnerErased 
 func (r OwnerRow) HasKey() bool { return r.IsReserved() && reserved.KeyOf(r.ID) != "" }
 
 // IsReserved reports whether the owner carries the messages of relay.Send.
-func (r OwnerRow) IsReserved() bool { return r.Moved == OwnerReserved }
+func (r OwnerRow) IsReserved() bool { return r.Mode == reservedMode || r.Moved == FormerlyReserved }
 
 // Head returns the owner's head. An unknown mode is a [*store.UnusableError].
 func (r OwnerRow) Head() (durable.Head, error) {

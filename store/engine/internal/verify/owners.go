@@ -70,10 +70,10 @@ func (c *ownerCheck) head() {
 	if c.Position > countersign.MaxInteger || c.Fence > countersign.MaxInteger {
 		c.wrong("owner_integer", "", "position %d and fence %d are not both below 2^63", moving(c.Position), moving(c.Fence))
 	}
-	if c.Moved < 0 || c.Moved > schema.OwnerReserved || c.Closed < 0 || c.Closed > schema.OwnerErased {
+	if c.Moved < 0 || c.Moved > schema.FormerlyReserved || c.Closed < 0 || c.Closed > schema.OwnerErased {
 		c.wrong("owner_state", "", "moved is %d, and closed is %d", c.Moved, c.Closed)
 	}
-	if c.Listed > c.Position || c.Moved == 0 && (c.Listed != c.Position || c.Position > 0 && c.Number <= 0) {
+	if c.Listed > c.Position || c.Moved == 0 && !c.IsReserved() && (c.Listed != c.Position || c.Position > 0 && c.Number <= 0) {
 		c.wrong("owner_in_feed", "", "the feed has position %d, and the owner is at %d", moving(c.Listed), moving(c.Position))
 	}
 	if c.Number <= 0 {

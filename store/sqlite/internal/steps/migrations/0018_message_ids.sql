@@ -86,12 +86,12 @@ CREATE VIEW {p}owner_overview AS
   -- Owners, and who has closed them.
 SELECT
   w.owner_id AS owner,
-  CASE w.mode WHEN 1 THEN 'event_history' WHEN 2 THEN 'snapshot' END AS mode,
+  CASE w.mode WHEN 1 THEN 'event_history' WHEN 2 THEN 'snapshot' WHEN 3 THEN 'snapshot' END AS mode,
   CASE w.closed WHEN 1 THEN 'closed' WHEN 2 THEN 'erased' ELSE 'open' END AS state,
   w.position,
   w.fence,
   strftime('%Y-%m-%d %H:%M:%f', COALESCE(
-    CASE w.moved WHEN 2 THEN (SELECT max(e.committed_at) FROM {p}outbox e WHERE e.owner_key = w.owner_key) END,
+    CASE WHEN w.mode = 3 OR w.moved = 2 THEN (SELECT max(e.committed_at) FROM {p}outbox e WHERE e.owner_key = w.owner_key) END,
     (SELECT h.committed_at FROM {p}history h WHERE h.owner_key = w.owner_key AND h.position = w.position),
     (SELECT s.committed_at FROM {p}snapshots s WHERE s.owner_key = w.owner_key)
   ) / 1000 / 1e3, 'unixepoch') AS changed_at,
