@@ -22,7 +22,8 @@ const (
 // A groupStore is the port of a store that is built on the engine.
 type groupStore interface {
 	// SettleManyEffects carries out the requests in one transaction, which waits for no lock. Each has its own verdict.
-	SettleManyEffects(ctx context.Context, all []SettleEffects) (verdicts []error, err error)
+	// given has the publications of each one's lease.
+	SettleManyEffects(ctx context.Context, all []SettleEffects, given [][]Publication) (verdicts []error, err error)
 }
 
 // settling has the tasks that have freed their places, and whose results are not stored yet. It stores them in groups.
@@ -96,9 +97,9 @@ func (s *settling) settleTogether(tasks []*task) (verdicts []error) {
 	if s.store == nil {
 		return nil
 	}
-	all := make([]SettleEffects, len(tasks))
+	all, given := make([]SettleEffects, len(tasks)), make([][]Publication, len(tasks))
 	for i, t := range tasks {
-		all[i] = t.outcome
+		all[i], given[i] = t.outcome, t.Publications
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.run.ctx), s.attemptTimeout())
 	defer cancel()
@@ -106,7 +107,7 @@ func (s *settling) settleTogether(tasks []*task) (verdicts []error) {
 		ctx, cancel = context.WithTimeout(ctx, lastGroupTimeout)
 		defer cancel()
 	}
-	verdicts, _ = s.store.SettleManyEffects(ctx, all) // after an error each task tries alone, and reports its own
+	verdicts, _ = s.store.SettleManyEffects(ctx, all, given) // after an error each task tries alone, and reports its own
 	return verdicts
 }
 

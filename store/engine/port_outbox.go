@@ -9,6 +9,6 @@ import (
 
 // SettleManyEffects lets a relay settle many owners in one transaction: see [outbox.SettleMany]. Package port
 // can't name its types, so package relay declares the method itself.
-func (o *operations) SettleManyEffects(ctx context.Context, all []relay.SettleEffects) (verdicts []error, err error) {
-	return outbox.SettleMany(ctx, o.relays, all)
+func (o *operations) SettleManyEffects(ctx context.Context, all []relay.SettleEffects, given [][]relay.Publication) ([]error, error) {
+	return outbox.SettleMany(ctx, o.relays, all, given)
 }

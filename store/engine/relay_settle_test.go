@@ -16,11 +16,12 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/memory"
 )
 
 type manySettler interface {
-	SettleManyEffects(ctx context.Context, all []relay.SettleEffects) ([]error, error)
+	SettleManyEffects(ctx context.Context, all []relay.SettleEffects, given [][]relay.Publication) ([]error, error)
 }
 
 func TestEachOfManySettlementsHasItsOwnVerdict(t *testing.T) {
@@ -39,7 +40,7 @@ func TestEachOfManySettlementsHasItsOwnVerdict(t *testing.T) {
 		{Lease: claimed[1].Lease, Results: applied},
 		{Lease: claimed[2].Lease, Renew: relay.MaxLease},
 		{Lease: relay.Lease{Owner: "out of reach", Epoch: 1}},
-	})
+	}, [][]relay.Publication{claimed[0].Publications, claimed[1].Publications, nil, nil})
 	require.NoError(t, err)
 	require.ErrorAs(t, verdicts[0], new(*relay.LeaseLostError))
 	require.NoError(t, cmp.Or(verdicts[1], verdicts[2]))
@@ -52,6 +53,36 @@ func TestEachOfManySettlementsHasItsOwnVerdict(t *testing.T) {
 	assert.Nil(t, statusOf(claimed[0]).Receipt)
 	assert.NotNil(t, statusOf(claimed[1]).Receipt)
 	assert.Greater(t, time.Until(statusOf(claimed[2]).RetryAt), relay.DefaultLease)
+}
+
+func TestSettlementKeepsWhatHasEndedDuringItsLease(t *testing.T) {
+	rejected := []relay.Result{{EffectID: "2", Outcome: durable.Rejected}}
+	for name, end := range map[string]func(*memory.Store, relay.Lease) error{
+		"renewal": func(db *memory.Store, lease relay.Lease) error {
+			_, err := db.SettleEffects(t.Context(), relay.SettleEffects{Lease: lease, Results: rejected, Renew: time.Minute})
+			return err
+		},
+		"receipt": func(db *memory.Store, lease relay.Lease) error {
+			receipt := durable.TerminalReceipt{ID: "r", EffectID: "2", Outcome: durable.Rejected, Payload: schema.EmptyPayload()}
+			_, err := db.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: lease.Owner, Receipt: receipt})
+			return err
+		},
+	} {
+		db := memory.New()
+		require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "mail", Key: "k", ID: "1"}, relay.Message{Kind: "mail", Key: "k", ID: "2"}))
+		claimed, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r"})
+		require.NoError(t, err)
+		require.NoError(t, end(db, claimed[0].Lease), name)
+
+		applied := []relay.Result{{EffectID: "1", Outcome: durable.Applied}, {EffectID: "2", Outcome: durable.Applied}}
+		verdicts, err := port.Of(db.Store).(manySettler).SettleManyEffects(t.Context(),
+			[]relay.SettleEffects{{Lease: claimed[0].Lease, Results: applied}}, [][]relay.Publication{claimed[0].Publications})
+		require.NoError(t, cmp.Or(err, verdicts[0]), name)
+		found, err := db.ListEffects(t.Context(), relay.ListEffects{Owner: claimed[0].Owner})
+		require.NoError(t, err)
+		assert.Equal(t, durable.Applied, found[0].Receipt.Outcome, name)
+		assert.Equal(t, durable.Rejected, found[1].Receipt.Outcome, name)
+	}
 }
 
 func TestTimerOfABusyOwnerIsQueued(t *testing.T) {

@@ -17,6 +17,7 @@ func route(ctx context.Context, tx driver.Tx, owners []schema.OwnerRow, now time
 		return err
 	}
 	for i := range owners {
+		distrustGiven(&owners[i])
 		if owners[i].Route(first[owners[i].Key].Effect, now) {
 			tx.Notify(ownerrows.EffectsNotice)
 		}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -76,6 +77,29 @@ func (o *settledOwner) inferRun() bool {
 	return true
 }
 
+// takeGivenRun fills in the run of a key from what its relay was given, if all of that is known to be still queued. It reports whether
+// it has. That holds while no message of the key may have been published before: see [distrustGiven].
+func (o *settledOwner) takeGivenRun(epoch uint64, given []relay.Publication) bool {
+	if !o.IsReserved() || len(given) == 0 || o.Lease.Relay == "" || o.Lease.Epoch != epoch || o.Lease.Through > 0 {
+		return false
+	}
+	o.run = make([]effectState, len(given))
+	for i := range given {
+		e := &given[i].Effect
+		o.run[i] = effectState{ID: e.ID, Kind: e.Kind, AcceptedAt: e.AcceptedAt, Phase: schema.EffectQueued}
+	}
+	o.isWhole = o.Position == o.Lease.Given
+	return true
+}
+
+// distrustGiven makes the settlement of a key read its run. Call it when messages end or are queued while a lease goes on. The
+// first message of a leased key has been given to a relay or has ended, so it is true that it may have been published.
+func distrustGiven(owner *schema.OwnerRow) {
+	if owner.IsReserved() && owner.Lease.Relay != "" {
+		owner.Lease.Through = max(owner.Lease.Through, 1)
+	}
+}
+
 // readRuns reads the effects that settlements name, and the receipts that have their ids.
 func readRuns(ctx context.Context, tx driver.Tx, owners map[int64]*settledOwner, all []*settlement) error {
 	runs := table.Find(runOf)
@@ -83,7 +107,7 @@ func readRuns(ctx context.Context, tx driver.Tx, owners map[int64]*settledOwner,
 	isAsked := make(map[int64]bool, len(owners))
 	for _, s := range all {
 		o := s.owner
-		if o == nil || o.inferRun() {
+		if o == nil || o.takeGivenRun(s.request.Epoch, s.given) || o.inferRun() {
 			continue
 		}
 		if !isAsked[o.Key] {

@@ -43,13 +43,14 @@ func (r *Relays) SettleEffects(ctx context.Context, req relay.SettleEffects) (re
 
 // SettleMany is [Relays.SettleEffects] for many owners in one transaction, which waits for no lock. It returns a verdict
 // for each request. That is a [*store.BusyError] if another transaction holds the owner, or if the owner is gone.
-func SettleMany(ctx context.Context, r *Relays, requests []relay.SettleEffects) (verdicts []error, err error) {
+// given has the publications of each request's lease, which saves a read.
+func SettleMany(ctx context.Context, r *Relays, requests []relay.SettleEffects, given [][]relay.Publication) (verdicts []error, err error) {
 	all := make([]*settlement, len(requests))
 	for i, req := range requests {
 		if err := r.check(ctx, req.Check()); err != nil {
 			return nil, err
 		}
-		all[i] = &settlement{request: req, isOptimistic: r.batcher.IsRemote()}
+		all[i] = &settlement{request: req, given: given[i], isOptimistic: r.batcher.IsRemote()}
 	}
 	if len(all) == 0 {
 		return nil, nil
@@ -91,6 +92,7 @@ func (r *Relays) finishSettlement(ctx context.Context, req relay.SettleEffects, 
 type settlement struct {
 	group.Ticket
 	request relay.SettleEffects
+	given   []relay.Publication // of its lease, or nil
 
 	// isOptimistic leaves out the look for receipts that have the ids of the results. A queued effect has no receipt, so
 	// its id is taken only if a user has given it to the receipt of another effect. Then the insert fails, and the driver
@@ -197,6 +199,9 @@ func (s *settlement) decide(w *effectWrites) {
 	s.HasWrites = true
 	o.Lease = lease
 	o.isSettled = true
+	if len(req.Results) > 0 {
+		distrustGiven(&o.OwnerRow)
+	}
 	park := func(e *effectState, reason string) {
 		if e.Phase == schema.EffectQueued {
 			s.parks = append(s.parks, w.park(&o.OwnerRow, e.effect(), reason))
