@@ -10,8 +10,8 @@ import (
 // client implement it. Call it through package flow, which has the types and the errors. Override it in a wrapper to
 // see or refuse these writes.
 type FlowController interface {
-	// SignalFlow stores a signal, and wakes the flow if that waits for it. It is a duplicate if the flow has got a signal
-	// with the same name and id. You can repeat it after an unknown outcome.
+	// SignalFlow stores a signal, and wakes the flow if that waits for it. It is a duplicate if the flow has got a
+	// signal with the same name and id. You can repeat it after an unknown outcome.
 	SignalFlow(ctx context.Context, req SignalFlow) (isDuplicate bool, err error)
 
 	// CancelFlow asks a flow to undo its steps. One that has never run ends at once. You can repeat it.

@@ -77,7 +77,8 @@ type Operations interface {
 	FindOccurrences(ctx context.Context, req FindOccurrences) ([]ReadOccurrence, error)
 
 	// RetryQuarantined lets a quarantined occurrence be tried again, with new attempts. If it is
-	// not quarantined, the error is a [*NotQuarantinedError]. If it was given up or stopped, the error is a [*GivenUpError].
+	// not quarantined, the error is a [*NotQuarantinedError]. If it was given up or stopped, the error is a
+	// [*GivenUpError].
 	RetryQuarantined(ctx context.Context, req RetryQuarantined) (Settled, error)
 
 	// CancelOccurrence ends an occurrence for good. If a worker has claimed it, its lease is lost,

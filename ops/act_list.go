@@ -59,8 +59,8 @@ type ActPage struct {
 	IsCut bool `json:"cut,omitzero"`
 }
 
-// ListActs returns a page of the acts that a filter chooses, each with its [Act].Title. It looks at no more than 10,000 acts of the
-// filter's period, so a page can be short or empty although more acts fit: see [ActPage].IsCut.
+// ListActs returns a page of the acts that a filter chooses, each with its [Act].Title. It looks at no more than 10,000
+// acts of the filter's period, so a page can be short or empty although more acts fit: see [ActPage].IsCut.
 //
 // A wrong filter gets a [*countersign.MalformedError] or a [*countersign.LimitError].
 func ListActs(ctx context.Context, db store.Backend, f ActFilter) (ActPage, error) {

@@ -197,7 +197,8 @@ func TestStoryHasNoMessageThatOnlySharesItsKeyAndItsTime(t *testing.T) {
 }
 
 // twoOrders returns a store in which the tenants eu and us each have a job "order-1" that has sent a message. The
-// message of us has that key and is parked. That of eu is pending, and has another key, or it would wait for the parked one.
+// message of us has that key and is parked. That of eu is pending, and has another key, or it would wait for the parked
+// one.
 func twoOrders(t *testing.T) (db *memory.Store, ofEU, ofUS countersign.Subject) {
 	db = memory.New()
 	for _, tenant := range []string{"us", "eu"} {

@@ -7,8 +7,8 @@ const DefaultNamespace = "default"
 
 type tenantKey struct{}
 
-// WithTenant returns a context for a function that runs for a namespace. The empty name is that of an application's queue, and hides
-// the tenant of an outer function.
+// WithTenant returns a context for a function that runs for a namespace. The empty name is that of an application's
+// queue, and hides the tenant of an outer function.
 func WithTenant(ctx context.Context, namespace string) context.Context {
 	return context.WithValue(ctx, tenantKey{}, namespace)
 }
@@ -24,8 +24,8 @@ func IsTenant(namespace string) bool {
 	return namespace != "" && namespace != DefaultNamespace
 }
 
-// LabelToPassOn returns the label that a record in a namespace passes on. stored is the text of its own, which lacks the tenant if the
-// namespace names that.
+// LabelToPassOn returns the label that a record in a namespace passes on. stored is the text of its own, which lacks
+// the tenant if the namespace names that.
 func LabelToPassOn(stored, eventStore, namespace string) Label {
 	label := Parse(stored)
 	if IsTenant(namespace) {

@@ -11,8 +11,8 @@ const (
 	giveUnit     = "give Lease a unit, as in 30 * time.Second, or leave it 0 for the default"
 )
 
-// Remedies has the remedies. The tests of internal/testing/repo provoke each problem through the public API, so an entry can't
-// outlive the error that it is for.
+// Remedies has the remedies. The tests of internal/testing/repo provoke each problem through the public API, so an
+// entry can't outlive the error that it is for.
 var Remedies = []Entry{
 	// Arguments.
 	{"context is nil", passContext},

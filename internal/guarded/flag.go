@@ -21,8 +21,8 @@ func (Flag) GobEncode() ([]byte, error) { return nil, nil }
 // GobDecode sets no flag, so none can come from another process.
 func (*Flag) GobDecode([]byte) error { return nil }
 
-// CheckDryRun refuses a request of a dry run that has arrived outside of a transaction, where nothing could roll it back. A wrapper
-// causes that if it finds its transaction in the context, and has lost the context.
+// CheckDryRun refuses a request of a dry run that has arrived outside of a transaction, where nothing could roll it
+// back. A wrapper causes that if it finds its transaction in the context, and has lost the context.
 func CheckDryRun(dryRun Flag, isInTx bool) error {
 	if dryRun.IsSet() && !isInTx {
 		return &countersign.MalformedError{Field: "dry run", Reason: "has left its transaction: make the store's wrapper pass on the context and the Tx"}

@@ -78,10 +78,12 @@ type TriggerDetail struct {
 	// ByLimit has those of the rate-limited jobs and of RateLimitedRetries that wait for a named limit, by its name.
 	ByLimit map[string]int
 
-	// OtherLimit explains the age of jobs that ByLimit lacks: they have lost their worker, or the limit was full a moment ago.
+	// OtherLimit explains the age of jobs that ByLimit lacks: they have lost their worker, or the limit was full a
+	// moment ago.
 	OtherLimit string
 
-	// These say since when the oldest due job has waited that a named limit holds back, and the oldest one that none does.
+	// These say since when the oldest due job has waited that a named limit holds back, and the oldest one that none
+	// does.
 	LimitedSince, UnlimitedSince time.Time
 	// SharedLimitSince is LimitedSince without the jobs that wait only for their own key.
 	SharedLimitSince time.Time
@@ -94,7 +96,8 @@ type TriggerDetail struct {
 	Listed     ListedFlows
 }
 
-// ListedFlows are the flows of a trigger that have unread signals or a warning. One flow can have both, and be stuck as well.
+// ListedFlows are the flows of a trigger that have unread signals or a warning. One flow can have both, and be stuck as
+// well.
 type ListedFlows struct {
 	Unread      int // those with unread signals that are not dismissed
 	Overlooking int // of Unread, those that have not ended

@@ -1,5 +1,5 @@
-// Package inspect lets package ops read across all queues, owners and handlers of a store. The interfaces of package store have no
-// such reads, and are frozen.
+// Package inspect lets package ops read across all queues, owners and handlers of a store. The interfaces of package
+// store have no such reads, and are frozen.
 package inspect
 
 import (
@@ -68,8 +68,8 @@ type FindCaused struct {
 	ID          string    // of the cause; if the result is partial, it still has the jobs with this idempotency id
 	Limit       int
 
-	// IsSettled says that all which the cause has recorded was committed before the reader was made. The search may then rely on what
-	// earlier ones have read.
+	// IsSettled says that all which the cause has recorded was committed before the reader was made. The search may
+	// then rely on what earlier ones have read.
 	IsSettled bool
 }
 

@@ -2,7 +2,8 @@ package inspect
 
 import "github.com/countersign/countersign"
 
-// A DelayOutcome says what has become of a request to end the delay of an effect. Only [DelayEnded] has changed anything.
+// A DelayOutcome says what has become of a request to end the delay of an effect. Only [DelayEnded] has changed
+// anything.
 type DelayOutcome int
 
 const (

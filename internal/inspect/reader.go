@@ -31,15 +31,16 @@ type Reader interface {
 	// ListQueues returns all queues, whatever a wrapper shows.
 	ListQueues(ctx context.Context) ([]countersign.Scope, error)
 
-	// ReadUsage returns known with the features added that have a record. It makes one request, which reads at most two rows of each
-	// table, and none for the features that are known.
+	// ReadUsage returns known with the features added that have a record. It makes one request, which reads at most two
+	// rows of each table, and none for the features that are known.
 	ReadUsage(ctx context.Context, known Usage) (Usage, error)
 
-	// ListProcesses returns a page of the processes and of the remote workers that have a stream, in no particular order. now is the
-	// store's time. after is "" for the first page, and next for the last one.
+	// ListProcesses returns a page of the processes and of the remote workers that have a stream, in no particular
+	// order. now is the store's time. after is "" for the first page, and next for the last one.
 	ListProcesses(ctx context.Context, now time.Time, after string) (page []Process, next string, err error)
 
-	// ListLeaseHolders returns the sorted names of the workers whose leases have not ended. It looks at all leases of the queues.
+	// ListLeaseHolders returns the sorted names of the workers whose leases have not ended. It looks at all leases of
+	// the queues.
 	ListLeaseHolders(ctx context.Context, scopes []countersign.Scope, now time.Time) ([]string, error)
 
 	// Lists.
@@ -47,18 +48,20 @@ type Reader interface {
 	// ListJobs returns a page of the jobs in one state, in one order over all queues.
 	ListJobs(ctx context.Context, req ListJobs) (occurrence.Page, error)
 
-	// ListLatestFailures returns the retrying jobs that have begun to fail last, the latest first. It uses the triggers and the Limit of
-	// the request, and compares Since and Until with the first failure. hasMore is true if there can be others.
+	// ListLatestFailures returns the retrying jobs that have begun to fail last, the latest first. It uses the triggers
+	// and the Limit of the request, and compares Since and Until with the first failure. hasMore is true if there can
+	// be others.
 	ListLatestFailures(ctx context.Context, req ListJobs) (jobs []occurrence.Occurrence, hasMore bool, err error)
 
-	// ListEffects returns a page of the effects that have no receipt and are not parked, without payloads. A page before the last can be empty.
+	// ListEffects returns a page of the effects that have no receipt and are not parked, without payloads. A page
+	// before the last can be empty.
 	ListEffects(ctx context.Context, req ListEffects) (effects []Effect, next string, err error)
 
 	// ListOwners returns owners in the order of their ids, without those of the outbox. Only the last page is short.
 	ListOwners(ctx context.Context, req ListOwners) ([]durable.Head, error)
 
-	// ReadPartitions returns what each request finds: by Key, with Source or After. All have the first one's Limit, Source and Skipped,
-	// which needs a Source.
+	// ReadPartitions returns what each request finds: by Key, with Source or After. All have the first one's Limit,
+	// Source and Skipped, which needs a Source.
 	ReadPartitions(ctx context.Context, reqs []eventlog.ReadPartitions) (map[eventlog.ObserverKey][]eventlog.Partition, error)
 
 	// CountOutcomes counts the jobs that have ended in a period. The number of rows that it reads is bounded, whatever
@@ -76,23 +79,25 @@ type Reader interface {
 	// FindJobsAt returns those of these jobs that exist.
 	FindJobsAt(ctx context.Context, jobs []occurrence.ReadOccurrence) ([]occurrence.Occurrence, error)
 
-	// ReadJob returns a job with its payload and its receipts. hasAllReceipts is false if there can be more in other namespaces.
+	// ReadJob returns a job with its payload and its receipts. hasAllReceipts is false if there can be more in other
+	// namespaces.
 	ReadJob(ctx context.Context, job occurrence.ReadOccurrence) (o occurrence.Occurrence, hasAllReceipts bool, err error)
 
 	// ReadPayloadStarts returns the first bytes of the payloads of those of these jobs that exist, by their ids.
 	ReadPayloadStarts(ctx context.Context, jobs []occurrence.ReadOccurrence, length int) (map[string]string, error)
 
-	// ReadWaits returns why the waiting ones among some jobs wait, by their ids. A running job that has had a failure has an entry
-	// too: its Reason is retrying or held, or empty if it has recovered. ReadWaits leaves out jobs that have moved on since they
-	// were read. It reads nothing if no job needs an entry, and its reads grow only with the longest chain of flows that
-	// wait for each other.
+	// ReadWaits returns why the waiting ones among some jobs wait, by their ids. A running job that has had a failure
+	// has an entry too: its Reason is retrying or held, or empty if it has recovered. ReadWaits leaves out jobs that
+	// have moved on since they were read. It reads nothing if no job needs an entry, and its reads grow only with the
+	// longest chain of flows that wait for each other.
 	ReadWaits(ctx context.Context, jobs []occurrence.Occurrence) (map[string]JobWait, error)
 
-	// FindJobAhead returns the job that must end before another one with its order key can begin. Its reads don't grow with the jobs
-	// that have the key.
+	// FindJobAhead returns the job that must end before another one with its order key can begin. Its reads don't grow
+	// with the jobs that have the key.
 	FindJobAhead(ctx context.Context, job occurrence.ReadOccurrence) (ahead occurrence.Occurrence, found bool, err error)
 
-	// ReadFailures returns the recent failures of a job, the oldest first. A job that is completed, cancelled or gone has none.
+	// ReadFailures returns the recent failures of a job, the oldest first. A job that is completed, cancelled or gone
+	// has none.
 	ReadFailures(ctx context.Context, job occurrence.ReadOccurrence) ([]failurelog.Failure, error)
 
 	// ReadErrorsOfCalls returns the errors that have put some calls in doubt, by their keys. It leaves out the calls
@@ -102,17 +107,19 @@ type Reader interface {
 	// ReadDoubts is ReadErrorsOfCalls for all calls of some jobs.
 	ReadDoubts(ctx context.Context, jobs []occurrence.ReadOccurrence) (map[string]string, error)
 
-	// ReadFlowNotes returns the notes of some flows, by their ids. It reads no history, and its reads don't grow with the flows.
+	// ReadFlowNotes returns the notes of some flows, by their ids. It reads no history, and its reads don't grow with
+	// the flows.
 	ReadFlowNotes(ctx context.Context, flows []occurrence.Occurrence) (map[string]FlowNote, error)
 
 	// FindOldSteps returns the result of [FindOldStep] for those of the flows that have one, by their ids.
 	FindOldSteps(ctx context.Context, flows []occurrence.ReadOccurrence, now time.Time) (map[string]OldStep, error)
 
-	// RecentTicks returns the times of each schedule's ticks that are among the last jobs of its trigger, in no order. It looks at limit
-	// jobs in each state, so other jobs of the trigger can hide ticks.
+	// RecentTicks returns the times of each schedule's ticks that are among the last jobs of its trigger, in no order.
+	// It looks at limit jobs in each state, so other jobs of the trigger can hide ticks.
 	RecentTicks(ctx context.Context, schedules []ScheduleName, limit int) (map[ScheduleName][]time.Time, error)
 
-	// ReadCommitTimes returns when an owner's records after a position were committed, or its snapshot, by their positions.
+	// ReadCommitTimes returns when an owner's records after a position were committed, or its snapshot, by their
+	// positions.
 	ReadCommitTimes(ctx context.Context, owner string, after uint64, limit int) (map[uint64]time.Time, error)
 
 	// NameJobs returns the jobs with these ids in some queues, except the erased ones. Only their ID, Trigger and
@@ -133,54 +140,58 @@ type Reader interface {
 	// ReadLimitKeys returns one entry for each key, also for one that is not in use.
 	ReadLimitKeys(ctx context.Context, limit NamedLimit, keys []string) ([]LimitKeyUse, error)
 
-	// SampleLimitKeys returns the stored keys of a limit. Of very many, it returns the first ones, and those of the jobs that run or are
-	// due next.
+	// SampleLimitKeys returns the stored keys of a limit. Of very many, it returns the first ones, and those of the
+	// jobs that run or are due next.
 	SampleLimitKeys(ctx context.Context, limit NamedLimit) (keys []LimitKeyUse, isCut bool, err error)
 
 	// Searches.
 
-	// FindJobs returns the jobs that have this idempotency id, those with this unique key, the unfinished ones with this order key, and
-	// the queues that have a trigger with this name: see [IsNamed]. For a unique key, it looks at the jobs of the key's trigger.
+	// FindJobs returns the jobs that have this idempotency id, those with this unique key, the unfinished ones with
+	// this order key, and the queues that have a trigger with this name: see [IsNamed]. For a unique key, it looks at
+	// the jobs of the key's trigger.
 	FindJobs(ctx context.Context, scopes []countersign.Scope, id string, depth Depth) (FoundJobs, error)
 
 	// FindJobsByID returns jobs whose ids begin with these lower-case hexadecimal digits.
 	FindJobsByID(ctx context.Context, scopes []countersign.Scope, prefix string, limit int) ([]occurrence.Occurrence, error)
 
-	// FindJobsOfWorker returns jobs that are leased to the listed workers with this name, or to those of the processes or the host with
-	// it. Only if there is such a worker, it looks at all leases.
+	// FindJobsOfWorker returns jobs that are leased to the listed workers with this name, or to those of the processes
+	// or the host with it. Only if there is such a worker, it looks at all leases.
 	FindJobsOfWorker(ctx context.Context, scopes []countersign.Scope, name string, limit int) ([]occurrence.Occurrence, error)
 
 	// FindSchedules returns the schedules with this id, by their queues.
 	FindSchedules(ctx context.Context, scopes []countersign.Scope, id string) (map[countersign.Scope]occurrence.ScheduleStatus, error)
 
-	// FindTicks returns the ids of the jobs that a schedule has recorded, and that are not pruned. It looks at the jobs of the queue.
-	// isPartial says that the depth has left some of those out.
+	// FindTicks returns the ids of the jobs that a schedule has recorded, and that are not pruned. It looks at the jobs
+	// of the queue. isPartial says that the depth has left some of those out.
 	FindTicks(ctx context.Context, scope countersign.Scope, s occurrence.Schedule, depth Depth) (ids []string, isPartial bool, err error)
 
 	// FindRefused returns a refused delivery of each gate that has one with this key.
 	FindRefused(ctx context.Context, key string) ([]ack.RefusedDelivery, error)
 
-	// FindByPrefix returns records whose ids begin with prefix: at most limit of each kind. Those with just that id can be missing.
+	// FindByPrefix returns records whose ids begin with prefix: at most limit of each kind. Those with just that id can
+	// be missing.
 	FindByPrefix(ctx context.Context, prefix string, limit int) (Found, error)
 
 	// FindCaused returns jobs that something has recorded.
 	FindCaused(ctx context.Context, req FindCaused) (Caused, error)
 
-	// FindSent returns the effects that have a stored cause. No index leads to them. So the first call reads the pending effects and
-	// the newest published ones, and all calls of the reader share these rows.
+	// FindSent returns the effects that have a stored cause. No index leads to them. So the first call reads the
+	// pending effects and the newest published ones, and all calls of the reader share these rows.
 	FindSent(ctx context.Context, req FindSent) (Sent, error)
 
 	// FindGeneratedIDs returns the ids of those of these jobs to which the application has given no id.
 	FindGeneratedIDs(ctx context.Context, jobs []occurrence.ReadOccurrence) (map[string]bool, error)
 
-	// Scan looks at the names of all records, and returns those that have id as a part of one, and what these have caused.
+	// Scan looks at the names of all records, and returns those that have id as a part of one, and what these have
+	// caused.
 	Scan(ctx context.Context, scopes []countersign.Scope, id string) ([]countersign.Subject, error)
 
 	// Searches by a token, which is an id under which another system knows a record. No index leads from a token to its
-	// record. So each method goes through the unfinished records and then the latest finished ones, until it has a match.
+	// record. So each method goes through the unfinished records and then the latest finished ones, until it has a
+	// match.
 
-	// FindJobByToken returns the job with this GlobalID, or the job whose step or call has this key or this evidence. A call comes
-	// after its job.
+	// FindJobByToken returns the job with this GlobalID, or the job whose step or call has this key or this evidence. A
+	// call comes after its job.
 	FindJobByToken(ctx context.Context, scopes []countersign.Scope, req FindToken) ([]countersign.Subject, error)
 
 	// FindDeliveryByToken returns the delivery or the call that has this provider key or this evidence.
@@ -189,8 +200,9 @@ type Reader interface {
 	// FindEffectByToken returns the effect that is published under this id, or those that have it as their own.
 	FindEffectByToken(ctx context.Context, req FindToken) ([]countersign.Subject, error)
 
-	// FindRequestsByKey returns the HTTP requests of all callers that have this Idempotency-Key. It looks at the first limit requests, in
-	// the order of their routes and callers. FindJobByToken also returns a request, if it has recorded one of the jobs.
+	// FindRequestsByKey returns the HTTP requests of all callers that have this Idempotency-Key. It looks at the first
+	// limit requests, in the order of their routes and callers. FindJobByToken also returns a request, if it has
+	// recorded one of the jobs.
 	FindRequestsByKey(ctx context.Context, key string, limit int) ([]countersign.Subject, error)
 
 	// Erasure. The scans read whole tables in pages.
@@ -201,10 +213,12 @@ type Reader interface {
 	// ReadErasable returns those of these jobs that exist.
 	ReadErasable(ctx context.Context, jobs []occurrence.ReadOccurrence) ([]ErasableJob, error)
 
-	// ScanUnlinked visits the outbox messages that no cause may lead to: they have none, or it is a job that was pruned or erased.
+	// ScanUnlinked visits the outbox messages that no cause may lead to: they have none, or it is a job that was pruned
+	// or erased.
 	ScanUnlinked(ctx context.Context, scopes []countersign.Scope, visit func(UnlinkedMessage)) error
 
-	// ScanSteps reads the names of all steps that can have a result, and returns those that have the id as a part, job by job.
+	// ScanSteps reads the names of all steps that can have a result, and returns those that have the id as a part, job
+	// by job.
 	ScanSteps(ctx context.Context, id string) ([]receipt.Key, error)
 
 	// ScanJobs visits the jobs of some queues, those of each queue in the order of their numbers.

@@ -11,8 +11,8 @@ type RemoteClaim struct {
 	// NoIsolation says that the worker's name does not stand for one process. Otherwise the jobs that may have killed a
 	// process are kept apart for that name, over all servers.
 	NoIsolation bool
-	// Process, unless it is empty, is that of the worker's attendance. After registry.Workers.StopClaims, or without a stream
-	// of that process in the worker's row, the claim ends with registry.ErrUnattended instead of taking a job.
+	// Process, unless it is empty, is that of the worker's attendance. After registry.Workers.StopClaims, or without a
+	// stream of that process in the worker's row, the claim ends with registry.ErrUnattended instead of taking a job.
 	Process string
 }
 

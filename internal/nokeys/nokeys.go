@@ -7,8 +7,8 @@ import (
 	"github.com/countersign/countersign"
 )
 
-// Store is the key store of a tool that does not have the application's keys. The engine returns encrypted data to it as if that was
-// erased. A process that runs observers or builds indexes must never use it.
+// Store is the key store of a tool that does not have the application's keys. The engine returns encrypted data to it
+// as if that was erased. A process that runs observers or builds indexes must never use it.
 type Store struct{}
 
 var errNoKeys = &countersign.MalformedError{Field: "key store", Reason: "has no keys"}

@@ -79,8 +79,8 @@ type CancelledJob struct {
 	Epoch  uint64 // of the lease that was lost
 }
 
-// AddClaim returns the duty of a remote worker that has made a claim, and whether that says anything new. known is nil before its
-// first claim, and is not changed.
+// AddClaim returns the duty of a remote worker that has made a claim, and whether that says anything new. known is nil
+// before its first claim, and is not changed.
 func AddClaim(known *Duty, scope countersign.Scope, triggers []string) (_ *Duty, isNew bool) {
 	scope = cmp.Or(scope, countersign.DefaultScope())
 	claimed := Duty{Kind: JobDuty, Scope: scope, Names: triggers, All: len(triggers) == 0}

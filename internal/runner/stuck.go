@@ -58,7 +58,8 @@ func CallAside(ctx context.Context, limit time.Duration, handler func(ctx contex
 	return <-ended
 }
 
-// A HandOver calls handlers one after another. It is like [CallAside], but needs no goroutine for a handler that returns in time.
+// A HandOver calls handlers one after another. It is like [CallAside], but needs no goroutine for a handler that
+// returns in time.
 type HandOver struct {
 	ctx       context.Context
 	limit     time.Duration
@@ -68,7 +69,8 @@ type HandOver struct {
 	isRunning atomic.Bool // whoever clears it goes on with the caller's work
 }
 
-// NewHandOver returns one whose handlers get ctx and the time limit. Close it after the last one, also if that ends the goroutine.
+// NewHandOver returns one whose handlers get ctx and the time limit. Close it after the last one, also if that ends the
+// goroutine.
 func NewHandOver(ctx context.Context, limit time.Duration, takeOver func(err error)) *HandOver {
 	h := &HandOver{ctx: ctx, limit: limit, takeOver: takeOver}
 	h.overdue = timer.AfterFunc(limit+Overtime, func() { h.handOver(ErrStuck) })
@@ -76,7 +78,8 @@ func NewHandOver(ctx context.Context, limit time.Duration, takeOver func(err err
 	return h
 }
 
-// Call calls a handler. If that is stuck or ends its goroutine, Call never returns, and takeOver gets the error in another goroutine.
+// Call calls a handler. If that is stuck or ends its goroutine, Call never returns, and takeOver gets the error in
+// another goroutine.
 func (h *HandOver) Call(handler func(ctx context.Context) error) (err error) {
 	h.isRunning.Store(true)
 	if h.overdue.Reset(h.limit + Overtime); h.ctx.Err() != nil {

@@ -23,7 +23,8 @@ func ContinueTrace(ctx context.Context, stored, traceparent, tracestate string) 
 	return WithRemote(ctx, headers.Parent, headers.State), stored
 }
 
-// TraceHeaders returns the headers of W3C Trace Context for a job's stored trace. They are empty if that has another format.
+// TraceHeaders returns the headers of W3C Trace Context for a job's stored trace. They are empty if that has another
+// format.
 func TraceHeaders(stored string) (traceparent, tracestate string) {
 	headers := Stored(stored)
 	return headers.Parent, headers.State

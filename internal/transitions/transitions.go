@@ -73,7 +73,8 @@ func MissingField(r ack.Record) string {
 	return ""
 }
 
-// IsInDoubt reports whether a call may have happened, and nobody has decided about it. That includes one that is running.
+// IsInDoubt reports whether a call may have happened, and nobody has decided about it. That includes one that is
+// running.
 func IsInDoubt(r ack.Record) bool {
 	return r.State == ack.EffectIndeterminate || r.State == ack.Reserved && r.Unanswered
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/countersign/countersign/internal/identity"
 )
 
-// IdentityWithin is [countersign.CheckIdentity] with another limit in bytes, such as for an identity that gets a prefix.
+// IdentityWithin is [countersign.CheckIdentity] with another limit in bytes, such as for an identity that gets a
+// prefix.
 func IdentityWithin(field, id string, limit int) error {
 	if len(id) > limit {
 		return &countersign.LimitError{Field: field, Unit: "bytes", Limit: int64(limit), Actual: int64(len(id))}
@@ -30,8 +31,8 @@ func Integer(field string, v uint64) error {
 }
 
 // RetentionPeriod checks a duration after which something is deleted or given up. It must not be negative, nor above a
-// nanosecond and below a millisecond: that is a number without its unit, such as 30 for 30 days. One nanosecond stands for
-// "at once". The error is a [*countersign.MalformedError].
+// nanosecond and below a millisecond: that is a number without its unit, such as 30 for 30 days. One nanosecond stands
+// for "at once". The error is a [*countersign.MalformedError].
 func RetentionPeriod(field string, d time.Duration) error {
 	switch {
 	case d < 0:
@@ -59,8 +60,8 @@ func Text(field, text string, limit int) error {
 	return IdentityWithin(field, text, limit)
 }
 
-// QueueOrStore returns the first error in a scope that is a queue, or an event store with all its queues. The zero scope is
-// [countersign.DefaultScope].
+// QueueOrStore returns the first error in a scope that is a queue, or an event store with all its queues. The zero
+// scope is [countersign.DefaultScope].
 func QueueOrStore(s countersign.Scope) error {
 	if s.EventStore != "" && s.Namespace == "" && !s.Application {
 		return countersign.CheckIdentity("event store", s.EventStore)

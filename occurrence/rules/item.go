@@ -43,8 +43,8 @@ type Item struct {
 	// It is claimed as if it had been recorded at DueAt, or it would keep all later items out.
 	IsRequeued bool
 
-	// IsStopped says that the engine's migration has quarantined the item for good, because it has stored steps and is no
-	// flow. It is neither retried nor given up, and can only be cancelled. Other adapters never set it.
+	// IsStopped says that the engine's migration has quarantined the item for good, because it has stored steps and is
+	// no flow. It is neither retried nor given up, and can only be cancelled. Other adapters never set it.
 	IsStopped bool
 }
 

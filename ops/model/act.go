@@ -21,7 +21,8 @@ type Act struct {
 	// Title names the record with your own id, as in "call charge of checkout order-4711". Only ops.ListActs sets it.
 	Title string `json:"title,omitzero"`
 
-	// IsGone says that the record was erased, or is an outbox message that is no longer stored. Only ops.ListActs sets it.
+	// IsGone says that the record was erased, or is an outbox message that is no longer stored. Only ops.ListActs sets
+	// it.
 	IsGone bool `json:"gone,omitzero"`
 }
 

@@ -20,7 +20,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A backedUpDriver counts what Postgres would read of due owners and timers beside an old snapshot: each entry that was ever written.
+// A backedUpDriver counts what Postgres would read of due owners and timers beside an old snapshot: each entry that was
+// ever written.
 type backedUpDriver struct {
 	driver.Driver
 	snapshot int64

@@ -102,7 +102,8 @@ type Options struct {
 	Remote bool
 
 	// OneWriter says that only one transaction can write at a time. The engine then calls Transact for one caller at a time, after
-	// Writable. Renewals of leases go first, and no lease of this process expires while the body of [InTx] holds them up.
+	// Writable. Renewals of leases go first, and no lease of this process expires while the body of [InTx] holds them
+	// up.
 	OneWriter bool
 
 	// MaxDeletes is for a database that limits the size or the duration of a transaction, or has only one writer.

@@ -35,7 +35,8 @@
 //
 //   - [Open] creates the schema and its tables, and has its own pool.
 //   - [New] works on your *pgxpool.Pool, which it does not close. Call [Migrate] before.
-//   - [Store.OnSQL] is for applications that use database/sql, with any driver. It is fastest on a handle from [OpenDB].
+//   - [Store.OnSQL] is for applications that use database/sql, with any driver. It is fastest on a handle from
+//     [OpenDB].
 //   - [Store.Tx] and [Store.TxSQL] work in a transaction that you began and will commit.
 //
 // # Transactions

@@ -91,8 +91,8 @@ type fuse struct {
 	socket   net.Conn
 	blown    atomic.Bool
 
-	// Writes that an eager [bufferedSession] has held back can be overtaken by the body's statements. So a later rollback
-	// to a savepoint could undo the wrong ones, and the run must not commit.
+	// Writes that an eager [bufferedSession] has held back can be overtaken by the body's statements. So a later
+	// rollback to a savepoint could undo the wrong ones, and the run must not commit.
 	hasHeldWrites, hasLostOrder atomic.Bool
 }
 

@@ -38,7 +38,8 @@ func explainBusy(b batcher, err error) error {
 	return err
 }
 
-// busyTexts are parts of the errors with which pgx, lib/pq and bun's pgdriver report open rows. None has a type for that.
+// busyTexts are parts of the errors with which pgx, lib/pq and bun's pgdriver report open rows. None has a type for
+// that.
 var busyTexts = []string{"conn busy", "pq: there is already a query being processed", "pgdriver: Exec: unexpected message",
 	"pgdriver: newRows: unexpected message"}
 

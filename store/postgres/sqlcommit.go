@@ -9,9 +9,9 @@ import (
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
-// A callersSession is the session of a caller's transaction. The server answers the COMMIT of a failed transaction with a
-// rollback, and no error. pgx reports that, but other drivers, such as bun's, return nil. So on those the session finds
-// out the id of its transaction, and the server can be asked for the outcome.
+// A callersSession is the session of a caller's transaction. The server answers the COMMIT of a failed transaction with
+// a rollback, and no error. pgx reports that, but other drivers, such as bun's, return nil. So on those the session
+// finds out the id of its transaction, and the server can be asked for the outcome.
 type callersSession struct {
 	sqlSession
 	id int64 // 0 on pgx, and until a request has written

@@ -43,14 +43,15 @@ func (t SQLTx) Record(ctx context.Context, trigger, id string, payload any) erro
 // handle leads to another store's tables. A copy of the database has the same id, and passes.
 //
 // Take db from [OpenDB]. Then a transaction needs no more round trips than [Store.InTx], and two more inside a wrapper
-// with a method Raw, such as github.com/XSAM/otelsql around [Connector]. Any other handle works too, but each request is
-// sent at once. With other drivers than pgx's (package github.com/jackc/pgx/v5/stdlib), each statement is a round trip, and
-// two things are not prevented. If a body sends ROLLBACK as SQL text and goes on, its later statements commit on their own;
-// InTx still fails. And a wait for a frozen server ends only when the driver gives up.
+// with a method Raw, such as github.com/XSAM/otelsql around [Connector]. Any other handle works too, but each request
+// is sent at once. With other drivers than pgx's (package github.com/jackc/pgx/v5/stdlib), each statement is a round
+// trip, and two things are not prevented. If a body sends ROLLBACK as SQL text and goes on, its later statements commit
+// on their own; InTx still fails. And a wait for a frozen server ends only when the driver gives up.
 //
 // If db has a limit of connections, or takes them from a pool of pgx's, the transactions leave one of them free,
-// so that a body can read through db. A handle from stdlib.OpenDBFromPool doesn't show its pool. So the store finds that
-// pool's size by trying, and can't count the transactions of other handles on it, unless it is the store's own pool.
+// so that a body can read through db. A handle from stdlib.OpenDBFromPool doesn't show its pool. So the store finds
+// that pool's size by trying, and can't count the transactions of other handles on it, unless it is the store's own
+// pool.
 //
 // The result has only transactions. [store.AnyWith] joins it with the store into one value that every package accepts.
 func (s *Store) OnSQL(db *sql.DB) SQLStore { return SQLStore{s, db} }

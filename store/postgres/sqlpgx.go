@@ -16,16 +16,16 @@ import (
 // # A handler's transaction on pgx's driver of database/sql
 //
 // A run takes the steps of intx.go on the *pgx.Conn inside the driver's connection. The body must get a *sql.Tx of the
-// user's own handle, because that refuses the prepared statements of any other. On a handle from [OpenDB], the run still
-// needs no more round trips than one of [Store.InTx]:
+// user's own handle, because that refuses the prepared statements of any other. On a handle from [OpenDB], the run
+// still needs no more round trips than one of [Store.InTx]:
 //
 //   - A [statementHook] sees each statement of the body before pgx sends it. As [bodyTx] does, it first sends what is
 //     pending, and sets the guard if the statement could end the transaction.
 //   - database/sql would send BEGIN and COMMIT in round trips of their own. So its transaction is only a [localTx]. A
 //     wrapper around the driver may act on BeginTx and Commit, so there it is a real one, and costs two more.
 //
-// On any other handle of pgx's driver, the run can't see the body's statements. It takes the slow path: it sets the guard
-// and arms the [fuse] before the body, and sends each request at once.
+// On any other handle of pgx's driver, the run can't see the body's statements. It takes the slow path: it sets the
+// guard and arms the [fuse] before the body, and sends each request at once.
 
 // noteSlowPath logs once in a process that transactions take those round trips.
 var noteSlowPath = sync.OnceFunc(func() {
@@ -74,8 +74,8 @@ func (d SQLStore) attemptOnPGX(ctx context.Context, pooled *sql.Conn, inside pgx
 
 // A sqlRun is one run of a body on pgx's driver.
 //
-// Whoever needs lock and t.mu takes them in this order. Requests do, so that they take turns with the statements of other
-// goroutines.
+// Whoever needs lock and t.mu takes them in this order. Requests do, so that they take turns with the statements of
+// other goroutines.
 type sqlRun struct {
 	t      *Tx
 	buffer *bufferedSession

@@ -205,7 +205,8 @@ func (c *confirmedResults) add(sum uint64) {
 	c.sums[sum] = true
 }
 
-// skipsStandby reports whether reads may return without the standby's confirmation, and tells their callers that they do.
+// skipsStandby reports whether reads may return without the standby's confirmation, and tells their callers that they
+// do.
 func skipsStandby(reads []*driver.Read) bool {
 	if slices.ContainsFunc(reads, func(r *driver.Read) bool { return foundDurable(r) && r.Unconfirmed == nil }) {
 		return false

@@ -51,7 +51,8 @@ func partitionParts(_ context.Context, v *record.View, f model.Filter) ([]part, 
 	}}}, nil
 }
 
-// failingObservers returns the observers that have partitions for a filter, in the order of a list. The result is not nil.
+// failingObservers returns the observers that have partitions for a filter, in the order of a list. The result is not
+// nil.
 func failingObservers(ctx context.Context, v *record.View, f model.Filter) ([]eventlog.ObserverStatus, error) {
 	all, err := v.DB.ListObservers(ctx)
 	failing := []eventlog.ObserverStatus{}

@@ -200,7 +200,8 @@ func (t *teller) tellBlocker(ctx context.Context, owner string, e durable.Effect
 	return err
 }
 
-// holdsUpOthers reports whether an effect holds its key or waits for its next attempt, so that the later ones of its owner wait for it.
+// holdsUpOthers reports whether an effect holds its key or waits for its next attempt, so that the later ones of its
+// owner wait for it.
 func holdsUpOthers(e relay.EffectStatus) bool {
 	return e.HoldsKey || e.Receipt == nil && e.ParkedAt.IsZero() && e.Attempts > 0 && e.Error != ""
 }

@@ -109,8 +109,8 @@ func pruneJobs(ctx context.Context, db retention.Store, keep period, policy rete
 	}
 }
 
-// noteJobsForEver records that a server has started which prunes nothing on purpose, so that operators are not warned of the end of
-// an earlier policy for jobs. It does nothing if the store is not built on the engine.
+// noteJobsForEver records that a server has started which prunes nothing on purpose, so that operators are not warned
+// of the end of an earlier policy for jobs. It does nothing if the store is not built on the engine.
 func noteJobsForEver(ctx context.Context, db any) error {
 	noter, canNote := port.Of(db).(inspect.ForEverNoter)
 	if !canNote {

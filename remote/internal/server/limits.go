@@ -10,8 +10,8 @@ import (
 
 // The limits that store.proto states, apart from those of every store and those on lists, which the codecs check.
 const (
-	// maxPageBytes is for snapshots and pages of events. Like jobhost.RemoteClaimBytes for claims, it leaves room below the 4 MiB that
-	// gRPC clients read by default.
+	// maxPageBytes is for snapshots and pages of events. Like jobhost.RemoteClaimBytes for claims, it leaves room below
+	// the 4 MiB that gRPC clients read by default.
 	maxPageBytes = 3 << 20
 	// maxResponseBytes is for the reads that have no pages.
 	maxResponseBytes = 32 << 20

@@ -152,7 +152,8 @@ func kindName(err error) string {
 	return kindUnknown
 }
 
-// findTyped searches the tree of err from the outside. Unlike [errors.As], it stops where [errkind.Without] hides a cause.
+// findTyped searches the tree of err from the outside. Unlike [errors.As], it stops where [errkind.Without] hides a
+// cause.
 func findTyped(err error, kind string, scope countersign.Scope) (description, bool) {
 	if d, ok := encodeDetails(err, scope); ok {
 		return d, kindName(err) == kind

@@ -87,7 +87,8 @@ var flowMutants = []mutant{
 	{"does not say what a flow waits for", "results/flows " + inEachStep, shows(func(o *occurrence.Occurrence) { o.WaitsFor = "" })},
 }
 
-// hidingEngine returns a harness whose stores have all interfaces and no port, like one that is not built on the engine.
+// hidingEngine returns a harness whose stores have all interfaces and no port, like one that is not built on the
+// engine.
 func hidingEngine(where func(b *broken) bool) suite.Harness {
 	return fault{carrier: func(b *broken) port.Carrier {
 		if where(b) {

@@ -99,7 +99,8 @@ func AdoptLeases(ctx context.Context, tx driver.Tx, leases []schema.FormerLeaseR
 	return tx.Write(ctx, entries.Write)
 }
 
-// routeEffects lets relays find a page of the pending effects: the queued ones by their owners, and the others by timers.
+// routeEffects lets relays find a page of the pending effects: the queued ones by their owners, and the others by
+// timers.
 func routeEffects(ctx context.Context, db driver.Driver, at *position) (isLast bool, err error) {
 	after := schema.EffectRow{Owner: at.Key, Phase: cmp.Or(schema.EffectPhase(at.Phase), schema.EffectQueued)}
 	after.AcceptedAt, after.ID = at.Number, at.Name
@@ -168,7 +169,8 @@ func planRoutes(ctx context.Context, db driver.Reader, byKey *table.Query[schema
 	return []driver.Write{timers.Write, entries.Write}, nil
 }
 
-// deleteMarks deletes a page of the former marks. Those of timers have the ids of effects, which an erasure must not leave.
+// deleteMarks deletes a page of the former marks. Those of timers have the ids of effects, which an erasure must not
+// leave.
 func deleteMarks(ctx context.Context, db driver.Driver, at *position) (isLast bool, err error) {
 	page := table.Find(formerMarksAfter, schema.TimerRow{Kind: at.Name, At: at.At, Owner: at.Key, Effect: at.Second})
 	if err := readFormer(ctx, db, &page.Read); err != nil || page.Found.Len() == 0 {

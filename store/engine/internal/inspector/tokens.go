@@ -90,8 +90,8 @@ func deliveriesWithToken(rows []schema.EvidenceRow, token string) (found []count
 	return found
 }
 
-// FindEffectByToken implements [inspect.Reader]. Published effects have no index by time, so the latest ones are those of the
-// newest owners.
+// FindEffectByToken implements [inspect.Reader]. Published effects have no index by time, so the latest ones are those
+// of the newest owners.
 func (in *inspector) FindEffectByToken(ctx context.Context, req inspect.FindToken) ([]countersign.Subject, error) {
 	storeID, err := in.storeID(ctx)
 	if err != nil {

@@ -10,7 +10,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// FindRequestsByKey implements [inspect.Reader]. The id of a request begins with its caller, so no index leads from its key to it.
+// FindRequestsByKey implements [inspect.Reader]. The id of a request begins with its caller, so no index leads from its
+// key to it.
 func (in *inspector) FindRequestsByKey(ctx context.Context, key string, limit int) (found []countersign.Subject, err error) {
 	collect := func(rows []schema.AnswerRow) ([]countersign.Subject, error) {
 		limit -= len(rows)

@@ -143,8 +143,8 @@ func (l *outboxLeads) addHiddenTimers(ctx context.Context, db driver.Reader) err
 	return nil
 }
 
-// follow counts the effects that leads point to. It returns the first queued effect of each owner that waits for a relay
-// or for a parked message.
+// follow counts the effects that leads point to. It returns the first queued effect of each owner that waits for a
+// relay or for a parked message.
 func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outboxLeads) (firstOf map[int64]schema.EffectRow, err error) {
 	parked := table.Find(effectStates)
 	others := table.Find(schema.OwnerByKey)

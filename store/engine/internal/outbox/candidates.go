@@ -97,8 +97,8 @@ func (d *dueOwners) choose(req relay.ClaimEffects) (chosen []schema.OwnerRow) {
 	return chosen
 }
 
-// longQueues is a search that has found more owners of each due kind than a claim takes. A claim then only locks windows. So the
-// next ones need no search, and work that turns up meanwhile waits for a few claims.
+// longQueues is a search that has found more owners of each due kind than a claim takes. A claim then only locks
+// windows. So the next ones need no search, and work that turns up meanwhile waits for a few claims.
 type longQueues struct {
 	due    *dueOwners
 	relay  string

@@ -53,8 +53,8 @@ func RefusePending(ctx context.Context, db driver.Reader, owner schema.OwnerRow)
 	return err
 }
 
-// RejectAwaitedTimers rejects the timers whose receipts the ledger waits for. Otherwise their messages would wait for ever.
-// The owner is closed, and has no other pending effects.
+// RejectAwaitedTimers rejects the timers whose receipts the ledger waits for. Otherwise their messages would wait for
+// ever. The owner is closed, and has no other pending effects.
 func RejectAwaitedTimers(ctx context.Context, db driver.Driver, owner schema.OwnerRow) error {
 	timers, err := table.Get(ctx, db, anyPending, 1, schema.EffectRow{Owner: owner.Key, Phase: schema.EffectDelayed})
 	if err != nil || len(timers) == 0 {

@@ -20,8 +20,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// The erasure of a tenant first rejects its pending messages, and deletes them later. In between, they still lead to what their
-// receivers have stored, and the ledger gets the outcome that it may be waiting for.
+// The erasure of a tenant first rejects its pending messages, and deletes them later. In between, they still lead to
+// what their receivers have stored, and the ledger gets the outcome that it may be waiting for.
 
 const messagesErasedAtOnce = 100
 
@@ -70,7 +70,8 @@ func rejectBatch(ctx context.Context, tx driver.Tx, effects []inspect.EffectRef)
 	return leased, w.writeAndRoute(ctx, tx, owners)
 }
 
-// DeleteAll is the port's DeleteEffects. It deletes what [EraseMessage] does, and the reserved owners that have become empty.
+// DeleteAll is the port's DeleteEffects. It deletes what [EraseMessage] does, and the reserved owners that have become
+// empty.
 func DeleteAll(ctx context.Context, r *Relays, effects []inspect.EffectRef) error {
 	if err := ledger.SaveOutcomesOf(ctx, r.db, effects); err != nil {
 		return err
@@ -96,8 +97,8 @@ func deleteBatch(ctx context.Context, tx driver.Tx, effects []inspect.EffectRef)
 }
 
 // EraseMessage is the port's EraseOutboxMessage. It deletes what retention would, and
-// retention deletes a reserved owner that has become empty. A message with a receipt has no place in the order of its key, and no
-// lease covers it. So neither the other messages nor a relay that holds the owner are affected.
+// retention deletes a reserved owner that has become empty. A message with a receipt has no place in the order of its
+// key, and no lease covers it. So neither the other messages nor a relay that holds the owner are affected.
 func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act audit.Act) (found bool, err error) {
 	if err := cmp.Or(durable.CheckOwner(owner), countersign.CheckIdentity("id", id), act.Check()); err != nil {
 		return false, err

@@ -12,8 +12,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// Queue entries lead only to the first effect of each owner. This file counts the others too. It reads only the index of pending
-// effects, which a published one has left.
+// Queue entries lead only to the first effect of each owner. This file counts the others too. It reads only the index
+// of pending effects, which a published one has left.
 const (
 	maxPending    = 10_000 // effects that one count reads, of all kinds together
 	maxBehind     = 2_000  // effects that are read for a page of a list
@@ -29,8 +29,8 @@ var (
 )
 
 // countPending sets how many effects of each kind are due. firstOf is a result of follow, and hasAllOwners says that it
-// has every owner with queued effects. Then the count never reads the timers whose time has not come, which can be many.
-// Otherwise, as for messages without a key, it reads the first pending effects of all owners.
+// has every owner with queued effects. Then the count never reads the timers whose time has not come, which can be
+// many. Otherwise, as for messages without a key, it reads the first pending effects of all owners.
 //
 // A count that is cut is cut for all kinds, because the effects that it has not read can have any kind.
 func (k kindBacklogs) countPending(ctx context.Context, db driver.Reader, leads outboxLeads, firstOf map[int64]schema.EffectRow, hasAllOwners bool) (err error) {

@@ -77,8 +77,8 @@ func (o *settledOwner) inferRun() bool {
 	return true
 }
 
-// takeGivenRun fills in the run of a key from what its relay was given, if all of that is known to be still queued. It reports whether
-// it has. That holds while no message of the key may have been published before: see [distrustGiven].
+// takeGivenRun fills in the run of a key from what its relay was given, if all of that is known to be still queued. It
+// reports whether it has. That holds while no message of the key may have been published before: see [distrustGiven].
 func (o *settledOwner) takeGivenRun(epoch uint64, given []relay.Publication) bool {
 	if !o.IsReserved() || len(given) == 0 || o.Lease.Relay == "" || o.Lease.Epoch != epoch || o.Lease.Through > 0 {
 		return false
@@ -92,8 +92,9 @@ func (o *settledOwner) takeGivenRun(epoch uint64, given []relay.Publication) boo
 	return true
 }
 
-// distrustGiven makes the settlement of a key read its run. Call it when messages end or are queued while a lease goes on. The
-// first message of a leased key has been given to a relay or has ended, so it is true that it may have been published.
+// distrustGiven makes the settlement of a key read its run. Call it when messages end or are queued while a lease goes
+// on. The first message of a leased key has been given to a relay or has ended, so it is true that it may have been
+// published.
 func distrustGiven(owner *schema.OwnerRow) {
 	if owner.IsReserved() && owner.Lease.Relay != "" {
 		owner.Lease.Through = max(owner.Lease.Through, 1)

@@ -150,7 +150,8 @@ func (s *dueSearch) room(kind string) int {
 	return roomOf(s.request.KindLimits, kind, s.request.Owners)
 }
 
-// hasEnough reports whether the owners that were found can fill the claim. Suspects don't count, because they may have to wait.
+// hasEnough reports whether the owners that were found can fill the claim. Suspects don't count, because they may have
+// to wait.
 func (s *dueSearch) hasEnough() bool {
 	total := 0
 	for kind, owners := range s.due.byKind {

@@ -20,7 +20,8 @@ import (
 )
 
 var (
-	// These are not [schema.LockOwner], whose rows would be cached. Millions of reserved owners would push out all others.
+	// These are not [schema.LockOwner], whose rows would be cached. Millions of reserved owners would push out all
+	// others.
 	lockToSettle       = table.With(schema.LockOwner)
 	lockToSettleIfFree = table.With(lockToSettle, table.SkipLocked)
 	receiptIDs         = table.With(schema.ReceiptByID, table.Show("owner_key receipt_id"))
@@ -41,9 +42,9 @@ func (r *Relays) SettleEffects(ctx context.Context, req relay.SettleEffects) (re
 	return relay.Settled{Settlement: r.settlement}, nil
 }
 
-// SettleMany is [Relays.SettleEffects] for many owners in one transaction, which waits for no lock. It returns a verdict
-// for each request. That is a [*store.BusyError] if another transaction holds the owner, or if the owner is gone.
-// given has the publications of each request's lease, which saves a read.
+// SettleMany is [Relays.SettleEffects] for many owners in one transaction, which waits for no lock. It returns a
+// verdict for each request. That is a [*store.BusyError] if another transaction holds the owner, or if the owner is
+// gone. given has the publications of each request's lease, which saves a read.
 func SettleMany(ctx context.Context, r *Relays, requests []relay.SettleEffects, given [][]relay.Publication) (verdicts []error, err error) {
 	all := make([]*settlement, len(requests))
 	for i, req := range requests {
@@ -94,9 +95,9 @@ type settlement struct {
 	request relay.SettleEffects
 	given   []relay.Publication // of its lease, or nil
 
-	// isOptimistic leaves out the look for receipts that have the ids of the results. A queued effect has no receipt, so
-	// its id is taken only if a user has given it to the receipt of another effect. Then the insert fails, and the driver
-	// repeats the transaction, which looks.
+	// isOptimistic leaves out the look for receipts that have the ids of the results. A queued effect has no receipt,
+	// so its id is taken only if a user has given it to the receipt of another effect. Then the insert fails, and the
+	// driver repeats the transaction, which looks.
 	isOptimistic bool
 
 	txn.Outcome

@@ -22,9 +22,9 @@ const (
 )
 
 // A shortcut is how claims find due rows while an old snapshot is open, as during pg_dump. Postgres then keeps the index entries
-// of all timers, queue entries and leases that have ended, and a scan from the beginning steps over each of them. A shortcut reads only the spans
-// that a [timeline] names. It also ends its scans soon after the present, because a settled lease leaves an entry at the time at
-// which it would have expired.
+// of all timers, queue entries and leases that have ended, and a scan from the beginning steps over each of them. A
+// shortcut reads only the spans that a [timeline] names. It also ends its scans soon after the present, because a
+// settled lease leaves an entry at the time at which it would have expired.
 //
 // Without such a snapshot, claims read from the beginning, and nothing waits. It is safe for concurrent use.
 type shortcut struct {

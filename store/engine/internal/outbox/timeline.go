@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// A timeline remembers where in time the due owners or timers are, so that a claim can skip the deleted ones between them.
+// A timeline remembers where in time the due owners or timers are, so that a claim can skip the deleted ones between
+// them.
 //
 // A cursor would not do. A row appears when its transaction commits, which can be long after the time that it has. And one row that
 // stays, because its owner is locked, would hold a cursor back. So all time is divided into spans:

@@ -2,9 +2,9 @@
 // prune.
 //
 // A [Batch] is the body of a transaction that changes owners. [Batch.Read] locks them and reads what the requests touch,
-// [Request.Decide] asks a rule of durable/rules, and [Batch.Write] writes the plans. Commits and the settlements of relays both
-// write [Receipts], so a receipt is the same whoever records it. [LockFree] locks without waiting, and [View] reads
-// without a lock.
+// [Request.Decide] asks a rule of durable/rules, and [Batch.Write] writes the plans. Commits and the settlements of
+// relays both write [Receipts], so a receipt is the same whoever records it. [LockFree] locks without waiting, and
+// [View] reads without a lock.
 //
 // Invariants:
 //

@@ -12,7 +12,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// streamReportLife is [registry.ReportLife] for the stream of a remote worker, which its server confirms far less often.
+// streamReportLife is [registry.ReportLife] for the stream of a remote worker, which its server confirms far less
+// often.
 const streamReportLife = 2 * registry.ConfirmInterval
 
 // List is [inspect.Reader.ListProcesses].

@@ -109,7 +109,8 @@ func NewEffectRow(owner int64, e durable.Effect, receipt string, now time.Time) 
 }
 
 // A sent message has no row in the table of receipts. Its column receipt_id has the outcome and the time of the
-// receipt instead, as in "countersign:applied@1767225600000000". A new column would cost a scan of the outbox on SQLite.
+// receipt instead, as in "countersign:applied@1767225600000000". A new column would cost a scan of the outbox on
+// SQLite.
 const ownReceiptPrefix = "countersign:"
 
 // OwnReceiptID returns [EffectRow].ReceiptID for a sent message that ends now.

@@ -110,7 +110,8 @@ var (
 	OwnerByID  = table.NewQuery(OwnerTable, "owner_id", "")
 	LockOwner  = table.With(OwnerByID, table.Locked)
 	OwnerByKey = table.NewQuery(OwnerTable, "owner_key", "")
-	// DueOwnersAfter pages through the owners that have something to publish, kind by kind. Begin with [BeforeDueOwners].
+	// DueOwnersAfter pages through the owners that have something to publish, kind by kind. Begin with
+	// [BeforeDueOwners].
 	DueOwnersAfter = table.NewQuery(OwnerTable, "", "due_kind due_at owner_key")
 
 	InboxByID = table.NewQuery(InboxTable, "owner_key inbox_id", "", table.Confirmed)

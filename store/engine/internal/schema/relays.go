@@ -14,8 +14,8 @@ type (
 	// A QueueEntry is the part of an owner's row by which relays find the owner, and lease it. Whoever changes which
 	// effect is the owner's first queued one must call [QueueEntry.Route], under the lock of that row.
 	QueueEntry struct {
-		// DueKind is [DueKindOf] the first queued effect. It is "" if a relay could publish nothing, and the row is then
-		// not in the index owners_due.
+		// DueKind is [DueKindOf] the first queued effect. It is "" if a relay could publish nothing, and the row is
+		// then not in the index owners_due.
 		DueKind string
 		// Lease has a time whenever DueKind is set. Its Kind is not stored.
 		Lease relayrules.OwnerLease

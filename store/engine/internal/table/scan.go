@@ -141,7 +141,8 @@ func EachPage[R any](ctx context.Context, r driver.Reader, q *Query[R], after R,
 	}
 }
 
-// Get returns what a query finds, up to limit rows for each look-up unless that is 0. Without look-ups it reads nothing.
+// Get returns what a query finds, up to limit rows for each look-up unless that is 0. Without look-ups it reads
+// nothing.
 func Get[R any](ctx context.Context, r driver.Reader, q *Query[R], limit int, lookUps ...R) ([]R, error) {
 	if len(lookUps) == 0 {
 		return nil, nil
