@@ -35,7 +35,7 @@ func (r *Relays) SettleEffects(ctx context.Context, req relay.SettleEffects) (re
 	req.Results = slices.Clone(req.Results)
 	s := &settlement{request: req, isOptimistic: r.batcher.IsRemote()}
 	err := r.batcher.Execute(ctx, s)
-	r.finishSettlement(ctx, req, s, err)
+	finishSettlement(ctx, r, req, s, err)
 	if err != nil {
 		return relay.Settled{}, err
 	}
@@ -63,13 +63,13 @@ func SettleMany(ctx context.Context, r *Relays, requests []relay.SettleEffects, 
 	verdicts = make([]error, len(all))
 	for i, s := range all {
 		verdicts[i] = s.Err
-		r.finishSettlement(ctx, s.request, s, s.Err)
+		finishSettlement(ctx, r, s.request, s, s.Err)
 	}
 	return verdicts, nil
 }
 
 // finishSettlement follows the transaction. After an error it does not read s, which a batch may still use.
-func (r *Relays) finishSettlement(ctx context.Context, req relay.SettleEffects, s *settlement, err error) {
+func finishSettlement(ctx context.Context, r *Relays, req relay.SettleEffects, s *settlement, err error) {
 	wakesRelays := false
 	switch _, isLost := errors.AsType[*relay.LeaseLostError](err); {
 	case isLost:
