@@ -43,7 +43,6 @@ ALTER TABLE {s}.owners
   ADD COLUMN given bigint,
   ADD COLUMN through bigint,
   ADD COLUMN held_at bigint;
-COMMENT ON COLUMN {s}.owners.mode IS '1 event history, 2 snapshot, 3 a key of sent messages';
 COMMENT ON COLUMN {s}.owners.due_kind IS 'a colon, and the kind of its first queued effect; null if a relay could publish nothing';
 COMMENT ON COLUMN {s}.owners.due_at IS 'when a relay can claim it: now, after a delay, or when the lease ends. Unix time in µs';
 COMMENT ON COLUMN {s}.owners.epoch IS 'grows with each claim of a relay';
