@@ -235,6 +235,7 @@ func (s *shell) plantJobs() {
 	job := s.claim(scope, occurrence.GiveUpTrigger("checkout"))
 	s.plantWorkOf(job)
 	require.NoError(s, storedsteps.WriteLostCall(ctx, s.db, job, "lost", marker))
+	s.fail(job)
 }
 
 // plantWorkOf stores all that the handler of a job can, and the steps that a job has in an old database.
