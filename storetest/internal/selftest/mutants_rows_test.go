@@ -82,6 +82,7 @@ func (c *connection) begin() {
 	}()
 	c.tx.Backend = <-begun
 	c.tx.Tx = c.tx.Backend.(once.Tx)
+	c.tx.carry()
 	c.finish = func(verdict error) error {
 		verdicts <- verdict
 		return <-done

@@ -209,9 +209,7 @@ func TestTimersHideNoMessageFromTheFuture(t *testing.T) {
 		w.Advance(-year)
 		_, err := w.db.CommitOwner(w.Context(), commit)
 		require.NoError(w, err)
-		claimed := w.claimEffects()
-		w.Advance(settled)
-		assert.Len(w, append(claimed, w.claimEffects()...), 1)
+		assert.Len(w, w.claimEffects(), 1)
 	})
 }
 
