@@ -1456,7 +1456,6 @@ type ClaimOccurrencesRequest struct {
 	// Marks the claim as attended. Set it to the process of your Attend, after that stream's first message.
 	// The claim then takes no job once the process has announced its stop with ListLeases, or five seconds
 	// after its last stream has ended. A stream that its server has ended by shutting down still counts.
-	// If an older server refuses the field, claim without it.
 	Process       string `protobuf:"bytes,12,opt,name=process,proto3" json:"process,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1584,7 +1583,7 @@ type ListLeasesRequest struct {
 	Worker string `protobuf:"bytes,2,opt,name=worker,proto3" json:"worker,omitempty"`
 	// Announces that this process of the worker claims no more. Set it in the last call of a worker that
 	// stops while a claim may still be open. Its leases and its stream go on, as do other processes with the
-	// worker's name. It can be repeated. If an older server refuses the field, ask without it.
+	// worker's name. It can be repeated.
 	StoppedProcess string `protobuf:"bytes,3,opt,name=stopped_process,json=stoppedProcess,proto3" json:"stopped_process,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2418,8 +2417,7 @@ type RenewOccurrenceLeaseRequest struct {
 	// From now on. The default is a minute, and more than ten are shortened to ten.
 	Length *durationpb.Duration `protobuf:"bytes,2,opt,name=length,proto3" json:"length,omitempty"`
 	// The handler has outlasted its timeout, and still runs. The job then counts as failing since its claim,
-	// so that alerts see it. It keeps its lease, and can still be completed. If an older server refuses this
-	// field as malformed, renew without it.
+	// so that alerts see it. It keeps its lease, and can still be completed.
 	Overdue       bool `protobuf:"varint,3,opt,name=overdue,proto3" json:"overdue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2688,8 +2686,7 @@ type FailOccurrenceRequest struct {
 	// The worker's code is at fault, and not the job. It waits for a deployment, and no attempt counts.
 	Hold bool `protobuf:"varint,5,opt,name=hold,proto3" json:"hold,omitempty"`
 	// The job has become pointless, so it is cancelled instead of quarantined: it raises no alert, and nothing
-	// compensates for it. It requires never. If an older server refuses the field, the job is still yours:
-	// fail it without this field.
+	// compensates for it. It requires never.
 	Discard       bool `protobuf:"varint,6,opt,name=discard,proto3" json:"discard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2788,8 +2785,7 @@ type ReleaseOccurrenceRequest struct {
 	// never shortens a pause, and a name that is not stored pauses nothing. If the call is denied, the job
 	// is still yours: release it without this field.
 	Throttles string `protobuf:"bytes,7,opt,name=throttles,proto3" json:"throttles,omitempty"`
-	// The delay never counts, however often the job is released. If an older server refuses the field, the job
-	// is still yours: release it without this field.
+	// The delay never counts, however often the job is released.
 	Uncounted     bool `protobuf:"varint,8,opt,name=uncounted,proto3" json:"uncounted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
