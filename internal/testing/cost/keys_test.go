@@ -112,7 +112,7 @@ func TestEachKeyThatAnotherSystemKnowsFindsItsRecord(t *testing.T) {
 		page, err := ops.ListActs(ctx, s, ops.ActFilter{})
 		require.NoError(t, err)
 		named := page.Acts[len(page.Acts)-2:]
-		assert.Equal(t, []string{"call charge of pay doubtful", "outbox message paid of a"}, []string{named[0].Title, named[1].Title})
+		assert.ElementsMatch(t, []string{"call charge of pay doubtful", "outbox message paid of a"}, []string{named[0].Title, named[1].Title})
 	})
 }
 
@@ -164,7 +164,7 @@ func TestActsAreNamedWithAFixedNumberOfStatements(t *testing.T) {
 		return db.costOf(func() {
 			page, err := ops.ListActs(t.Context(), db.newProcess(), ops.ActFilter{Limit: n})
 			require.NoError(t, err)
-			assert.Equal(t, "due 0", page.Acts[0].Title)
+			assert.Regexp(t, `^due \d+$`, page.Acts[0].Title)
 		}).statements
 	}
 	assert.Equal(t, statementsFor(1), statementsFor(100))

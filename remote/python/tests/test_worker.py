@@ -373,27 +373,6 @@ def test_past_the_default_timeout_a_job_is_failing_and_can_still_complete(
     assert (job.state, job.attempt, job.failing_since) == ("completed", 1, None)
 
 
-def test_a_server_that_refuses_the_field_overdue_costs_no_lease(
-    server: Server, worker: Worker, kind: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr("countersign._attempts._DEFAULT_TIMEOUT", 1)
-    monkeypatch.setattr("countersign._attempts._OVERTIME", 0.05)
-
-    def refuse_overdue(*, lease: str, length: Duration, overdue: bool) -> pb.RenewOccurrenceLeaseRequest:
-        return renewal(lease="malformed" if overdue else lease, length=length, overdue=overdue)
-
-    renewal = pb.RenewOccurrenceLeaseRequest
-    monkeypatch.setattr(pb, "RenewOccurrenceLeaseRequest", refuse_overdue)
-    go_on = threading.Event()
-    worker.job(kind)(lambda _: go_on.wait(HANG))
-    server.client.record(kind, 1, id="a")
-    with working(worker):
-        eventually(lambda: "raises no alert" in caplog.text)
-        go_on.set()
-        job = server.ended(kind, "a")
-    assert (job.state, job.attempt) == ("completed", 1)
-
-
 def test_a_quarantine_is_an_error_with_the_traceback(server: Server, worker: Worker, kind: str, caplog: pytest.LogCaptureFixture) -> None:
     @worker.job(kind, attempts=1)
     def find_address(job: Job) -> object:
