@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
-from protobuf.wkt import Duration
 from support import HANG, TENANT_TOKEN, TOKEN, WORK_TOKEN, Proxy, Server, eventually, serve, working
 
 import countersign
