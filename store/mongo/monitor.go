@@ -161,8 +161,8 @@ func (m *monitor) noteSucceeded(_ context.Context, e *event.CommandSucceededEven
 }
 
 func (m *monitor) noteFailed(_ context.Context, e *event.CommandFailedEvent) {
-	labeled, ok := errors.AsType[mongo.LabeledError](e.Failure)
-	isLost := ok && labeled.HasErrorLabel(labelNetwork)
+	labelled, ok := errors.AsType[mongo.LabeledError](e.Failure)
+	isLost := ok && labelled.HasErrorLabel(labelNetwork)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if record := m.byRequest[e.RequestID]; record != nil && isLost {

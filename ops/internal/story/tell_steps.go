@@ -20,10 +20,10 @@ import (
 func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *model.Item, r *relatives) error {
 	for _, s := range jobstep.List(o.Receipts) {
 		t.add(stepEntry(o, s))
-		switch {
-		case s.Kind == jobstep.Result:
+		switch s.Kind {
+		case jobstep.Result:
 			r.commits = append(r.commits, s.At)
-		case s.Kind == jobstep.Call:
+		case jobstep.Call:
 			r.others = append(r.others, record.DeliverySubject(s.Record))
 		}
 		if s.State != jobstep.Open {
