@@ -150,7 +150,8 @@ func (s *sweep) run(operations []operation) {
 }
 
 // chooseRoundTrips returns all numbers up to count in the whole sweep. The sample has the last round trip of a request,
-// when it holds all its locks. A runner commits somewhere in the second half of its round trips.
+// when it holds all its locks, and the middle one, because a rehearsal on a new store can count more than a trial
+// makes. A runner commits somewhere in the second half of its round trips.
 func chooseRoundTrips(random *rand.Rand, tr trial, count int) (numbers []int) {
 	for n := 1; n <= count; n++ {
 		numbers = append(numbers, n)
@@ -159,7 +160,7 @@ func chooseRoundTrips(random *rand.Rand, tr trial, count int) (numbers []int) {
 	case tier.IsThorough() || count == 0:
 		return numbers
 	case !tr.isRunner:
-		return numbers[count-1:]
+		return slices.Compact([]int{(count + 1) / 2, count})
 	}
 	numbers = numbers[count/2:]
 	random.Shuffle(len(numbers), func(i, j int) { numbers[i], numbers[j] = numbers[j], numbers[i] })
