@@ -27,7 +27,12 @@ func CheckTelemetry(db any) error {
 	if _, ok := db.(observed); ok {
 		return nil
 	}
-	hasTelemetry := func(v reflect.Value) bool { return v.CanInterface() && TelemetryOf(v.Interface()) != nil }
+	hasTelemetry := func(v reflect.Value) bool {
+		if v.Kind() == reflect.Struct && v.CanAddr() { // a copy would read the fields that calls change meanwhile
+			v = v.Addr()
+		}
+		return v.CanInterface() && TelemetryOf(v.Interface()) != nil
+	}
 	if embeds(reflect.ValueOf(db), hasTelemetry, maxDepth) {
 		return hidesError(db, "its telemetry")
 	}
