@@ -111,8 +111,12 @@ func TestEachKeyThatAnotherSystemKnowsFindsItsRecord(t *testing.T) {
 		require.NoError(t, s.RecordAct(ctx, audit.Act{Operator: "ann", Action: "note", Reason: "r", Subject: message}))
 		page, err := ops.ListActs(ctx, s, ops.ActFilter{})
 		require.NoError(t, err)
-		named := page.Acts[len(page.Acts)-2:]
-		assert.ElementsMatch(t, []string{"call charge of pay doubtful", "outbox message paid of a"}, []string{named[0].Title, named[1].Title})
+		titles := map[countersign.Subject]string{}
+		for _, act := range page.Acts {
+			titles[act.Subject] = act.Title
+		}
+		assert.Equal(t, "call charge of pay doubtful", titles[call.Subject])
+		assert.Equal(t, "outbox message paid of a", titles[message])
 	})
 }
 
@@ -156,15 +160,17 @@ func TestActsAreNamedWithAFixedNumberOfStatements(t *testing.T) {
 	s := db.newProcess()
 	registerTriggers(t, s, "due")
 	require.NoError(t, record(t.Context(), s, shop.Scope(), jobsOf("due", 0, 100)...))
+	titles := map[countersign.Subject]string{}
 	for _, job := range jobsOf("due", 0, 100) {
 		subject := countersign.NewSubject(countersign.JobSubject, occurrence.ID(shop.Scope(), "due", job.IdempotencyID))
+		titles[subject] = "due " + job.IdempotencyID
 		require.NoError(t, s.RecordAct(t.Context(), audit.Act{Operator: "ann", Action: "note", Reason: "r", Subject: subject}))
 	}
 	statementsFor := func(n int) int64 {
 		return db.costOf(func() {
 			page, err := ops.ListActs(t.Context(), db.newProcess(), ops.ActFilter{Limit: n})
 			require.NoError(t, err)
-			assert.Regexp(t, `^due \d+$`, page.Acts[0].Title)
+			assert.Equal(t, titles[page.Acts[0].Subject], page.Acts[0].Title)
 		}).statements
 	}
 	assert.Equal(t, statementsFor(1), statementsFor(100))
