@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The code of docs/guides/testing.md and docs/reference/testing.md.
+// The code of docs/guides/testing.md.
 
 var SendInvoice = occurrence.Define[Invoice]("send-invoice", occurrence.JobOptions{})
 
