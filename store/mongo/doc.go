@@ -62,6 +62,22 @@
 // Until then, requests for its owner get a retryable error. Relays, the feed of owners and pruning pass over a locked owner, and
 // workers pass over a locked job or trigger.
 //
+// The locks remain for the server's transactionLifetimeLimitSeconds in these cases:
+//
+//   - You have begun the transaction yourself, as for [Store.Tx].
+//   - The server refuses commands such as killSessions, as it does for a client with the strict Stable API. The store
+//     logs that once.
+//   - No other store of the same database user is at work. The role readWrite can end only that user's sessions.
+//   - The transaction is in a two-phase commit across shards, which the server finishes by itself.
+//
+// # Bursts
+//
+// New transactions of [Store.InTx] wait in a queue while about 100 of the library's commands are under way and the
+// answers are slow. They can wait for five seconds even with a shorter [Options.BusyTimeout]. If clients keep giving up
+// meanwhile, the store also limits its open transactions. That limit grows while transactions succeed, and ends when
+// clients no longer give up and the server answers promptly. A distant server or a provider that hangs doesn't cause
+// it. The transactions of jobs, consumers and the library itself never wait in the queue.
+//
 // # Routers
 //
 // Behind several mongos, a request sees every commit that returned before it began. For that, the
@@ -72,7 +88,13 @@
 //
 // If a router dies during a command of one of the store's transactions, the store kills that session through another
 // router, which frees its locks on all shards. After a commit was sent, it does so only once the commit has failed.
-// docs/run/mongodb.md lists the cases in which locks remain for longer.
+// Locks can remain for up to a minute in these cases:
+//
+//   - The router dies between two commands, for example while your handler calls another service. The driver then waits
+//     for it, for serverSelectionTimeoutMS.
+//   - The router hangs, or vanishes without closing its connections.
+//   - You have begun the transaction yourself.
+//   - The server refuses killSessions, and your documents are on a shard without the store's records.
 //
 // # Contexts
 //
@@ -103,4 +125,8 @@
 // [Shard] converts a store to the sharded layout, which spreads messages, owners and namespaces over
 // the shards of a cluster. Its data is in countersign_sharded. It has no change stream, and
 // handlers there see the newest state of each shard instead of one snapshot: see docs/run/mongodb.md.
+//
+// Job kinds and named limits are on the shard that has the shard key p = 0, which most requests also read. A new shard
+// stays empty until another one has 384 MB more of the store, which is the balancer's default threshold. To fill it
+// sooner, use sh.moveRange.
 package mongo

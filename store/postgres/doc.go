@@ -125,6 +125,41 @@
 // client_encoding must be UTF8. [Open] sets it, but [Store.TxSQL] can't check it.
 // docs/run/postgres.md covers the poolers of hosted databases.
 //
+// # Frozen processes
+//
+// A process that freezes inside a transaction keeps its locks. So the store tells the server how long each transaction
+// may stay idle, after which the server rolls it back:
+//
+//   - A claim of jobs or outbox messages: 1 second.
+//   - Another call to the library, such as Record: 4 seconds. With the default [Options.BusyTimeout], other processes
+//     wait but get no error.
+//   - A large write, the indexing of events for a constraint, a migration, or a transaction that is repeated after a
+//     lost connection: at most 30 seconds.
+//   - The transaction of a job, a flow, an observer, a projection or relay.NewTx: at most that handler's timeout, and
+//     one more second.
+//   - [Store.InTx], and so once.Do, ack.Once and idempotency.Handler: no limit. Set the server's
+//     idle_in_transaction_session_timeout.
+//
+// These times begin again at each statement, and only run while the server regards the session as idle. If a process
+// freezes after it has sent only a part of a request, or while it receives a very large reply, it can keep its locks
+// until its connection closes.
+//
+// # Partitioned tables
+//
+// You can partition a table by columns that all its unique indexes have, which is possible for every table except
+// owners, sequences, observers and queues. Stop all processes for the change, and keep the table's name, columns,
+// indexes, triggers and privileges, and the views that use it.
+//
+//   - Let retention delete old rows. Never drop, detach or truncate a partition that has rows, because records in other
+//     tables depend on them.
+//   - Give every possible key a partition, by hash or with a default partition. Otherwise writes fail.
+//   - Copy the table's autovacuum settings to each partition, because a partitioned table has none of its own.
+//   - "countersign status" doesn't know the size of a partitioned table, and doesn't count its dead rows when it looks
+//     for long transactions.
+//
+// The conformance suite passes with all those tables partitioned by hash. Their speed and their query plans are not
+// measured, and no migration is tested on them.
+//
 // # What requests cost
 //
 // Events have an index for each of: number, type, source, source type, stream type, stream

@@ -49,6 +49,17 @@
 // Each keeps its own result. If the transaction fails, the store repeats its halves until it has
 // found the request that fails. [Store.InTx], and so once.Do, has a transaction of its own.
 //
+// # Connections
+//
+// A store from [Open] keeps up to 32 readers under load, and four otherwise. If you limit its pool with
+// SetMaxOpenConns, it keeps no reader, so each read takes more CPU time. It raises a limit of one connection to two.
+//
+// # A full disk
+//
+// Every transaction that finds no space raises the monitor's alert for a minute. That includes a quota of the file
+// system or of PRAGMA max_page_count, and a statement that has used up the temporary space. The store does not see the
+// errors of your own statements and commits in a transaction that you have begun yourself.
+//
 // # Contexts
 //
 // A request waits for earlier writers, at most for [Options.BusyTimeout]. If its context

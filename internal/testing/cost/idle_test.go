@@ -26,7 +26,7 @@ import (
 // columns are the keys of [idleLoops] and [idleLooks]. A row lists the cells that grow. Its other cells are flat.
 //
 // If a change makes a cell grow, first try to make the cell flat again. Otherwise list it here, and update
-// "An idle pod" in docs/reference/performance.md.
+// "An idle pod" in bench/README.md.
 var idleTable = []struct {
 	records string
 	add     addRecords
