@@ -19,18 +19,20 @@ var (
 	// releaseNumber matches a number that names a release. A bare 0.7 can be a ratio, and 0.5.18 is another program's.
 	releaseNumber = regexp.MustCompile(
 		`(?i)\b(releases?|version|countersign|since|before|(process|processes|workers?) of) v?0\.[1-9]\d*\.?([^.\d]|$)`)
+
+	// pastWords matches what refers to an earlier release without its number.
+	pastWords = regexp.MustCompile(`(?i)\b(deprecated|before the upgrade)\b`)
 )
 
 func TestGuidesNameNoRelease(t *testing.T) {
 	t.Chdir(root)
-	aboutReleases := []string{
-		"ARCHITECTURE.md", "MAINTAINING.md", "CHANGELOG.md", "docs/run/upgrading.md", "docs/run/upgrading-older.md", stabilityPage,
-	}
+	aboutReleases := []string{"MAINTAINING.md", "CHANGELOG.md", "docs/run/upgrading.md", "docs/run/fence.md", stabilityPage}
 	all := pages(t)
 	assert.Regexp(t, releaseNumber, all["CHANGELOG.md"])
 	for name, text := range all {
 		if !slices.Contains(aboutReleases, name) {
 			assert.Empty(t, releaseNumber.FindAllString(text, -1), "%s names a release: move that to docs/run/upgrading.md", name)
+			assert.Empty(t, pastWords.FindAllString(text, -1), "%s speaks of an earlier release", name)
 		}
 	}
 }

@@ -1,0 +1,34 @@
+// Command readme is the program of README.md. It is apart from the other snippets so that the page can quote all of it.
+package main
+
+import (
+	"context"
+	"log"
+	"time"
+
+	"github.com/countersign/countersign/app"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store/sqlite"
+)
+
+func main() {
+	ctx := context.Background()
+	db, err := sqlite.Open(ctx, "shop.db", nil) // or postgres.Open, mongo.Open
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer func() { _ = db.Close() }()
+	service := app.New(db, app.Options{Keep: 30 * 24 * time.Hour})
+	invoice := occurrence.Define[string]("send-invoice", occurrence.JobOptions{})
+	invoice.Handle(service.Worker, func(_ context.Context, order string, _ occurrence.Claimed) error {
+		log.Println("invoice for", order)
+		return nil
+	})
+	message := once.Message{Handler: "place-order", ID: "message-1", Body: []byte("order-42")}
+	log.Println(once.Do(ctx, db, message, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
+		_, err := invoice.Record(ctx, tx, "order-42", nil) // commits with the rows that you write through tx.SQL
+		return "confirmed", err
+	}))
+	log.Println(service.RunDue(ctx)) // a server calls service.Run instead
+}
