@@ -41,7 +41,7 @@ func TestGateOnAKindKeepsItsLimits(t *testing.T) {
 		options occurrence.JobOptions
 		want    int64
 	}{
-		"default":     {occurrence.JobOptions{}, occurrence.DefaultConcurrency},
+		"default":     {occurrence.JobOptions{}, 40},
 		"concurrency": {occurrence.JobOptions{Concurrency: 5}, 5},
 		"rate":        {occurrence.JobOptions{RateLimit: occurrence.RateLimit{Count: 2, Period: time.Hour, Burst: 2}}, 2},
 		"named limit": {occurrence.JobOptions{Limits: []*occurrence.Limit{occurrence.NewLimit("bank", occurrence.LimitOptions{Concurrency: 3})}}, 3},

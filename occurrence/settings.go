@@ -24,7 +24,7 @@ type RateLimit struct {
 // What was configured before a queue's first job stays, too. In a tenant's queue, all that was configured stays until it is reset.
 type Definition struct {
 	AttemptLimit int       `json:",omitzero"` // 0 is DefaultAttemptLimit
-	LiveLeases   int       `json:",omitzero"` // 0 is DefaultConcurrency
+	LiveLeases   int       `json:",omitzero"` // 0 is Unlimited
 	RateLimit    RateLimit `json:",omitzero"`
 
 	// GivesUp makes the store record a job of [GiveUpTrigger] for each quarantined one. It has the same

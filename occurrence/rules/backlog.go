@@ -121,7 +121,7 @@ func (c *backlogClaim) addTrigger(key TriggerKey) bool {
 	state := c.Triggers[key]
 	if d, isDefined := c.req.Definitions[key.Trigger]; isDefined {
 		state.Settings.AttemptLimit = d.AttemptLimit
-		state.Settings.LiveLeases = cmp.Or(d.LiveLeases, occurrence.DefaultConcurrency)
+		state.Settings.LiveLeases = cmp.Or(d.LiveLeases, occurrence.Unlimited)
 		if d.RateLimit != state.Settings.RateLimit {
 			state.Settings.RateLimit = d.RateLimit
 			state.FullAt = state.bucket().Fit(c.Now)

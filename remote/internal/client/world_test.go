@@ -92,9 +92,7 @@ type server struct {
 	before map[string]middleware
 }
 
-func (w *world) serve(db remote.Store) *server { return w.serveWithLog(db, quiet) }
-
-func (w *world) serveWithLog(db remote.Store, log *slog.Logger) *server {
+func (w *world) serve(db remote.Store) *server {
 	caller := remote.Caller{
 		Name:   "billing",
 		Scopes: []countersign.Scope{{EventStore: "default"}},
@@ -103,7 +101,7 @@ func (w *world) serveWithLog(db remote.Store, log *slog.Logger) *server {
 	caller.Rights = append(caller.Rights, remote.SignalFlows, remote.CancelFlows, remote.ReadFlows)
 	tenant := remote.Caller{Name: "tenant", Scopes: []countersign.Scope{countersign.DefaultScope()}, Rights: caller.Rights}
 	callers := map[string]remote.Caller{token: caller, tenantToken: tenant}
-	prefix, handler, err := remote.NewHandler(db, remote.Options{Authenticate: remote.Tokens(callers), Logger: log})
+	prefix, handler, err := remote.NewHandler(db, remote.Options{Authenticate: remote.Tokens(callers), Logger: quiet})
 	require.NoError(w.t, err)
 	mux := http.NewServeMux()
 	mux.Handle(prefix, handler)

@@ -2,8 +2,8 @@
 // of a migration that SQL can't do, and the same on every backend and in an import.
 //
 // It reads a page of rows without a transaction, and repairs the few wrong ones in a transaction of their own. Then it stores its
-// position. It stops the jobs that have stored steps. Otherwise it touches only hints, derived fields and rows that
-// nothing leads to any more.
+// position. It stops the jobs that have stored steps, and lifts the former default concurrency. Otherwise it touches
+// only hints, derived fields and rows that nothing leads to any more.
 //
 //   - A repair locks its rows and decides again, so other processes can work meanwhile. What they write needs no
 //     repair, so a row can't become wrong behind the position.

@@ -2,6 +2,7 @@ package jobqueue
 
 import (
 	"cmp"
+	"encoding/json"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -18,28 +19,44 @@ func LacksDefinition(row schema.QueueTriggerRow, req occurrence.ClaimOccurrences
 // WithDefinition returns the row of a trigger after a claim has applied its definition. What an operator has overridden stays: during
 // a rolling deployment, the old and the new definition are applied by turns.
 func WithDefinition(stored schema.QueueTriggerRow, queue countersign.Scope, d occurrence.Definition, now time.Time) schema.QueueTriggerRow {
+	row := withDefinition(stored, d, IsTenant(queue))
+	row.RateAt = row.Bucket().Fit(now)
+	return row
+}
+
+// WithoutFormerDefault returns the row as it is after a claim by the same code, if its definition has
+// [schema.FormerDefaultConcurrency] only as the default. It returns any other row unchanged.
+func WithoutFormerDefault(row schema.QueueTriggerRow) schema.QueueTriggerRow {
+	var stored struct{ LiveLeases *int }
+	if !HasDefinition(row) || json.Unmarshal([]byte(row.Defined), &stored) != nil || stored.LiveLeases != nil {
+		return row
+	}
+	d := row.Definition()
+	d.LiveLeases = 0
+	return withDefinition(row, d, row.Configured != "")
+}
+
+func withDefinition(stored schema.QueueTriggerRow, d occurrence.Definition, isTenant bool) schema.QueueTriggerRow {
 	before := stored.WithoutOverrides()
 	row := before
 	row.Defined = schema.EncodeDefinition(d)
 	switch {
-	case IsTenant(queue):
+	case isTenant:
 		row = WithTenantSettings(row, TenantSettingsOf(before))
 	case HasDefinition(before):
-		row.Settings = redefined(row.Settings, WithDefaultLimits(before.Definition()), WithDefaultLimits(d))
+		row.Settings = redefined(row.Settings, withDefaultAttempts(before.Definition()), withDefaultAttempts(d))
 	case row.Leases == CountAgain: // the queue was configured before it met the code
 		row.Settings = completed(row.Settings, d, before.Defined == RateLimitRemoved)
 	default: // its jobs have run without a definition, so the options are new in the code
 		row.Settings = redefined(row.Settings, occurrence.Definition{}, d)
 	}
-	row = row.WithOverrides(stored.Overrides(), stored.Settings)
-	row.RateAt = row.Bucket().Fit(now)
-	return row
+	return row.WithOverrides(stored.Overrides(), stored.Settings)
 }
 
 // completed returns the settings of a trigger with the values of a definition for those that were not configured.
 func completed(settings occurrence.Settings, d occurrence.Definition, hasNoRateLimit bool) occurrence.Settings {
 	settings.AttemptLimit = cmp.Or(settings.AttemptLimit, d.AttemptLimit)
-	settings.LiveLeases = cmp.Or(settings.LiveLeases, d.LiveLeases, occurrence.DefaultConcurrency)
+	settings.LiveLeases = cmp.Or(settings.LiveLeases, d.LiveLeases, occurrence.Unlimited)
 	if !hasNoRateLimit {
 		settings.RateLimit = cmp.Or(settings.RateLimit, d.RateLimit)
 	}
@@ -51,12 +68,21 @@ func redefined(settings occurrence.Settings, before, after occurrence.Definition
 	if after.AttemptLimit != before.AttemptLimit {
 		settings.AttemptLimit = after.AttemptLimit
 	}
-	if after.LiveLeases != before.LiveLeases {
-		settings.LiveLeases = after.LiveLeases
-	}
+	settings.LiveLeases = redefinedConcurrency(settings.LiveLeases, before.LiveLeases, after.LiveLeases)
 	if after.RateLimit != before.RateLimit {
 		settings.RateLimit = after.RateLimit
 	}
-	settings.LiveLeases = cmp.Or(settings.LiveLeases, occurrence.DefaultConcurrency)
 	return settings
+}
+
+// redefinedConcurrency is [redefined] for the concurrency. A step between the default and the former default ends no
+// configured value, because an upgrade takes that step for code that has not changed, and its owner may take it back.
+func redefinedConcurrency(stored, before, after int) int {
+	isDefault := func(limit int) bool { return limit == 0 || limit == schema.FormerDefaultConcurrency }
+	from, to := cmp.Or(before, occurrence.Unlimited), cmp.Or(after, occurrence.Unlimited)
+	isConfigured := stored != 0 && stored != from
+	if isConfigured && (from == to || isDefault(before) && isDefault(after)) {
+		return stored
+	}
+	return to
 }

@@ -13,7 +13,7 @@ import (
 const CountAgain = math.MaxInt32 / 2
 
 // RateLimitRemoved is in the column defined if ConfigureTrigger has removed the rate limit before the first definition.
-// The other columns can't tell that from a limit which was never set. It decodes as the zero definition.
+// The other columns can't tell that from a limit which was never set. It is no definition.
 const RateLimitRemoved = `{"NoRateLimit":true}`
 
 // HasDefinition reports whether a definition was ever applied to the row of a trigger.
@@ -22,10 +22,9 @@ func HasDefinition(row schema.QueueTriggerRow) bool {
 	return defined != "" && defined != RateLimitRemoved
 }
 
-// WithDefaultLimits spells out the defaults, because writing one into the code is no change of its value.
-func WithDefaultLimits(d occurrence.Definition) occurrence.Definition {
+// withDefaultAttempts spells out the default, because writing it into the code is no change of its value.
+func withDefaultAttempts(d occurrence.Definition) occurrence.Definition {
 	d.AttemptLimit = cmp.Or(d.AttemptLimit, occurrence.DefaultAttemptLimit)
-	d.LiveLeases = cmp.Or(d.LiveLeases, occurrence.DefaultConcurrency)
 	return d
 }
 
@@ -34,7 +33,7 @@ func WithSettingsOfCode(row schema.QueueTriggerRow) schema.QueueTriggerRow {
 	var code occurrence.Definition
 	if HasDefinition(row) {
 		code = row.Definition()
-		code.LiveLeases = cmp.Or(code.LiveLeases, occurrence.DefaultConcurrency)
+		code.LiveLeases = cmp.Or(code.LiveLeases, occurrence.Unlimited)
 	} else {
 		row.Defined = ""
 	}

@@ -60,7 +60,7 @@ func TenantSettingsOf(row schema.QueueTriggerRow) TenantSettings {
 		}
 		return own
 	}
-	code := WithDefaultLimits(row.Definition())
+	code := withDefaultAttempts(row.Definition())
 	noted := decodeConfigured(row)
 	own := noted.TenantSettings
 	if noted.Defined == row.Defined {
@@ -69,7 +69,7 @@ func TenantSettingsOf(row schema.QueueTriggerRow) TenantSettings {
 	if attempts := cmp.Or(row.AttemptLimit, occurrence.DefaultAttemptLimit); attempts != code.AttemptLimit {
 		own.AttemptLimit = attempts
 	}
-	if row.LiveLeases != code.LiveLeases {
+	if row.LiveLeases != cmp.Or(code.LiveLeases, occurrence.Unlimited) {
 		own.LiveLeases = row.LiveLeases
 	}
 	if row.RateLimit != code.RateLimit {

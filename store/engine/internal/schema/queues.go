@@ -111,16 +111,29 @@ func (r QueueTriggerRow) Bucket() queuerules.Bucket {
 	return queuerules.Bucket{Limit: r.RateLimit, FullAt: r.RateAt}
 }
 
-// Definition returns the definition in the column defined.
+// FormerDefaultConcurrency is the limit of a definition that formats 1 to 7 have stored without one.
+const FormerDefaultConcurrency = 32
+
+// A storedDefinition always has its LiveLeases in JSON. That tells a kind without a limit from one with the former
+// default.
+type storedDefinition struct {
+	AttemptLimit int `json:",omitzero"`
+	LiveLeases   int
+	RateLimit    occurrence.RateLimit `json:",omitzero"`
+	GivesUp      bool                 `json:",omitzero"`
+}
+
+// Definition returns the definition in the column defined. It spells out [FormerDefaultConcurrency].
 func (r QueueTriggerRow) Definition() (d occurrence.Definition) {
-	if r.Defined != "" {
-		_ = json.Unmarshal([]byte(r.Defined), &d) // a damaged one is replaced by the next claim
+	if defined := r.ProgramDefined(); defined != "" {
+		d.LiveLeases = FormerDefaultConcurrency
+		_ = json.Unmarshal([]byte(defined), &d) // a damaged one is replaced by the next claim
 	}
 	return d
 }
 
 // EncodeDefinition returns a value for the column defined.
 func EncodeDefinition(d occurrence.Definition) string {
-	text, _ := json.Marshal(d) // numbers can always be encoded
+	text, _ := json.Marshal(storedDefinition(d)) // numbers can always be encoded
 	return string(text)
 }

@@ -175,7 +175,7 @@ func keepConfiguredLimits(t suite.T, h suite.Harness) {
 
 	configure(occurrence.ConfigureTrigger{LiveLeases: 2})
 	defined.LiveLeases = 0
-	expectAfterJob(occurrence.Settings{LiveLeases: 2, AttemptLimit: 5}, "after the code has left the same value to the default")
+	expectAfterJob(occurrence.Settings{LiveLeases: 2, AttemptLimit: 5}, "after the code has gone from the former default to none")
 
 	defined.LiveLeases, defined.AttemptLimit = 30, 6
 	claimDefined(s, defined, 0, "after a deployment")

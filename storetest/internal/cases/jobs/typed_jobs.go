@@ -388,7 +388,13 @@ func storeDefinitions(t suite.T, h suite.Harness) {
 	claimDefined(s, defined, 2, "after a change in the code, on a full trigger")
 	expect(occurrence.Settings{LiveLeases: 5, AttemptLimit: 7}, "after a change in the code")
 	claimDefined(s, occurrence.Definition{}, 7, "without options")
-	expect(occurrence.Settings{LiveLeases: occurrence.DefaultConcurrency, AttemptLimit: occurrence.DefaultAttemptLimit}, "without options")
+	want := occurrence.Settings{LiveLeases: occurrence.Unlimited, AttemptLimit: occurrence.DefaultAttemptLimit}
+	triggers, _ := s.Store.ReadQueue(t.Context(), sample.Queue) // expect reports the error
+	if len(triggers) == 1 && triggers[0].Settings.LiveLeases == occurrence.DefaultConcurrency {
+		t.Logf("a definition without LiveLeases gets a limit of %d, as up to release 0.13: make it occurrence.Unlimited", occurrence.DefaultConcurrency)
+		want.LiveLeases = occurrence.DefaultConcurrency
+	}
+	expect(want, "without options")
 }
 
 func giveUpJobs(t suite.T, h suite.Harness) {

@@ -13,7 +13,6 @@ type History struct {
 	busy     busyJobs
 	contests contests
 	orders   slotOrders
-	warnings defaultWarnings
 
 	jobBytes atomic.Int64 // the mean size of the jobs that were locked last, or 0
 	lastJobs atomic.Int64 // how many the last successful claim has leased

@@ -17,7 +17,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var latestLeases = table.With(jobqueue.DueIndex, table.Reversed, table.Show("queue_key number trigger_id phase at worker"))
+var latestLeases = table.With(jobqueue.DueIndex, table.Reversed, table.Show("queue_key number trigger_id phase at"))
 
 var firstInPhase = table.With(jobqueue.DueAfter, table.Show("queue_key number trigger_id phase at attempt priority acts event_store wake_at limit_key due_at order_key"))
 
@@ -89,12 +89,6 @@ func SettingsOf(t schema.QueueTriggerRow) occurrence.Settings {
 		settings.AttemptLimit = math.MaxInt
 	}
 	return settings
-}
-
-// A FullTrigger has due jobs that wait for its concurrency.
-type FullTrigger struct {
-	schema.QueueTriggerRow
-	OwnLeases int // of the worker that searches
 }
 
 // A probe is the reads that tell whether triggers are due.
@@ -186,7 +180,6 @@ func (s *Search) noteProbe(view jobqueue.View, p probe, found []schema.Occurrenc
 	entries := map[schema.QueueTriggerKey]ListedTrigger{}
 	heads := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
 	live := map[schema.QueueTriggerKey]int{}
-	own := map[schema.QueueTriggerKey]int{}
 	attempts := map[schema.QueueTriggerKey]int{} // the most among the first due occurrences
 	for _, row := range found {
 		key := row.QueueTrigger()
@@ -203,9 +196,6 @@ func (s *Search) noteProbe(view jobqueue.View, p probe, found []schema.Occurrenc
 	for row := range p.leases.Each {
 		if row.At > now.UnixMicro() {
 			live[row.QueueTrigger()]++
-		}
-		if row.Worker == s.request.Worker {
-			own[row.QueueTrigger()]++
 		}
 	}
 	for _, t := range view.Triggers {
@@ -234,9 +224,6 @@ func (s *Search) noteProbe(view jobqueue.View, p probe, found []schema.Occurrenc
 			s.SetAside(key)
 			if jobqueue.HasInheritedPause(t) {
 				s.Inherited = append(s.Inherited, t)
-			}
-			if lane.Live >= lane.Settings.LiveLeases && lane.Settings.Paused.At.IsZero() {
-				s.Full = append(s.Full, FullTrigger{t, own[key]})
 			}
 		}
 	}

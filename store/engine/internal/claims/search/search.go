@@ -48,8 +48,6 @@ type Search struct {
 	// Inherited are the triggers with due jobs that probes have found with an inherited pause.
 	Inherited []schema.QueueTriggerRow
 
-	// Full are the triggers that probes have found at their concurrency.
-	Full []FullTrigger
 	// Obstacles are for the report to the worker.
 	Obstacles Obstacles
 	// batchSize is how many triggers a batch needs. It grows if they turn out to be too few.
