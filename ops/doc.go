@@ -20,4 +20,17 @@
 // The guide is docs/run/operating.md. The store records each decision with its operator and reason: see package
 // [github.com/countersign/countersign/audit]. Package [github.com/countersign/countersign/ops/model] documents the fields
 // of the types that are aliases here.
+//
+// # Undoing a flow
+//
+// [Undo] can't always undo a flow, and the item's UndoWarning then says why:
+//
+//   - An irreversible step is under way. The flow finishes that step first. If it succeeds, the flow goes on, nothing
+//     is undone, and its timeline says so.
+//   - The flow is held. It can stay held until you fix the cause and retry it, or give its step an outcome.
+//   - It waits for a held child, or one of its calls is in doubt. Nothing is undone until that child has ended, or the
+//     call is resolved.
+//
+// Without the decision's Seen, a flow that has advanced is undone all the same, including the steps that it has
+// completed in between.
 package ops

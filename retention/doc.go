@@ -26,6 +26,8 @@
 // [Run] makes a pass over each kind of record at least once a day, so a record stays a little longer than its time. If it may stay
 // longer than that, set [Policy].Interval, which makes pruning cheaper.
 //
+// If a step of a pass fails because the disk is full, it is repeated at once with 50 records, and then with 5.
+//
 // # What is never deleted
 //
 // Retention keeps the history and the snapshot of an owner, effects that are not published, events and effect receipts.

@@ -83,6 +83,23 @@
 //   - In a transaction of yours, results have an unsettled [countersign.Settlement], and the
 //     transaction stays usable after a refusal.
 //
+// # The queue of transactions
+//
+// If more transactions arrive than the database can serve, they wait in the order of their arrival, with two
+// exceptions:
+//
+//   - While clients give up, the newest requests go first, because the oldest would begin just before its client
+//     leaves. Whenever the oldest one gives up, the two newest go next, or the newest 2% of a long queue. A caller
+//     without a timeout is still served after the older ones have left. It fails as busy only if those wait about as
+//     long as the busy timeout.
+//   - Requests and background work can't starve each other. Requests can always count on a fifth of the database's
+//     time. Once callers wait in vain, the transactions of jobs, flows, consumers, observers, projections and relays
+//     can together count on a fifth too, and so can the library's own writes. On SQLite, a call without a transaction
+//     of yours overtakes a backlog of jobs after half a second.
+//
+// On MongoDB, only the first exception applies. Each transaction waits on its own, so a client can leave between two
+// transactions of its request. docs/run/scaling.md shows how to limit the concurrent requests.
+//
 // # Lost connections
 //
 // The kind of the error says what the server may have done:

@@ -19,4 +19,15 @@
 // call [Slice.Apply] after each plan, so that the next request sees it.
 //
 // The contract is part I, sections 2 and 3, of conformance/contract.md.
+//
+// # An adapter for owners
+//
+// The example is examples/sqlstore/owners.go. Write every part of the [Plan] that a rule returns. Each method of
+// store.Store has its rule:
+//
+//   - CreateOwner: DecideCreate.
+//   - AdvanceFence: DecideFence.
+//   - CommitOwner: DecideCommit.
+//   - RecordReceipt: DecideReceipt.
+//   - LoadOwner, ReadHistory, ReadPending: no rule. durable.PendingOf finds the pending effects.
 package rules

@@ -24,4 +24,7 @@
 // uri and uuid, as the drafts allow. Later drafts check no formats. It also accepts a schema
 // whose lower bound is above its upper one.
 // The tests compare the other keywords with gojsonschema on random schemas.
+//
+// For all five drafts, the evaluator passes the required cases of JSON-Schema-Test-Suite at its commit 44401e0c, except
+// those that need another document, which it refuses. TestOfficialSuite repeats that check.
 package jsonschema

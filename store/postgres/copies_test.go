@@ -180,19 +180,28 @@ func TestLogicalReplicationKeepsKeysAndDelays(t *testing.T) {
 	newServer, _ := privateServer(t)
 	from, to := createStore(t, oldServer), emptyDatabase(t, newServer)
 	m := newTerminal(t, oldServer, "postgres://old/shop", from, "postgres://new/shop", to)
-	await := func(text string) {
-		backendtest.Await(t, text, func() bool { return m.run(text) == "t\n" })
+	run := func(script string) string { // for the steps that Postgres's own manual explains
+		output, err := m.tryScript(script)
+		require.NoError(t, err, output)
+		return output
+	}
+	await := func(url, query string) {
+		backendtest.Await(t, query, func() bool { return run(`psql -XAt `+url+` -c "`+query+`"`) == "t\n" })
 	}
 
 	require.NoError(t, adminExec(from, insertFirstCharge))
-	m.run("--schema-only")
+	run("pg_dump --schema-only --file=schema.sql postgres://old/shop")
+	run("psql -X --set ON_ERROR_STOP=1 --file=schema.sql postgres://new/shop")
 	require.NoError(t, adminExec(to, "ALTER TABLE countersign.new_jobs DISABLE TRIGGER ALL")) // as migration tools ask
-	m.run("CREATE SUBSCRIPTION")
-	await("srsubstate")
+	run(`psql -X postgres://old/shop -c "CREATE PUBLICATION moved FOR ALL TABLES"`)
+	run(`psql -X postgres://new/shop -c "CREATE SUBSCRIPTION moved CONNECTION 'postgres://old/shop' PUBLICATION moved"`)
+	await("postgres://new/shop", "SELECT bool_and(srsubstate = 'r') FROM pg_subscription_rel")
 	const insert = "INSERT INTO countersign.new_jobs (kind, id, payload, delay) VALUES "
 	require.NoError(t, adminExec(from, insert+"('charge', '2', '2', NULL), ('charge', '3', '3', '3 days')"))
-	await("confirmed_flush_lsn")
+	await("postgres://old/shop",
+		"SELECT confirmed_flush_lsn >= pg_current_wal_lsn() FROM pg_replication_slots WHERE slot_name = 'moved'")
 	m.run("new_jobs_number_seq")
+	run(`psql -X postgres://new/shop -c "DROP SUBSCRIPTION moved"`)
 	m.run("ENABLE ALWAYS")
 	const triggers = "SELECT array_agg(tgname || ' ' || tgenabled::text ORDER BY tgname) FROM pg_trigger"
 	var before, after []string
