@@ -5,13 +5,14 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/meta"
 )
 
 // withOrigin returns the context for all functions of the user that are called for a delivery. What they record or send has this
-// cause. If the delivery is a job, what they send belongs to its tenant.
+// cause. If the delivery is a job, what they send belongs to its tenant, and has its metadata.
 func withOrigin(ctx context.Context, cause countersign.Subject, d Delivery) context.Context {
 	if j := jobOf(d); j != nil {
-		ctx = datasubject.WithTenant(ctx, j.Scope.Namespace)
+		ctx = datasubject.WithTenant(meta.With(ctx, j.Meta), j.Scope.Namespace)
 	}
 	return countersign.WithCause(withLabel(ctx, d), cause)
 }

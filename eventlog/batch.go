@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/logging"
+	"github.com/countersign/countersign/internal/meta"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -64,7 +65,7 @@ func (b *batch) run(ctx context.Context, events []Recorded) {
 		b.events, b.next = page.Events, page.Next
 		events = b.events
 	}
-	ctx = datasubject.WithTenant(ctx, b.hold.key().tenant())
+	ctx = datasubject.WithTenant(meta.Without(ctx), b.hold.key().tenant())
 	ofTenant := datasubject.LabelToPassOn("", b.hold.key().Sequence.Namespace.EventStore, b.hold.key().tenant())
 	partitionOf := b.hold.key().partitionSubjects()
 	for i := 0; i < len(events); i += b.tried {

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/checkpoints"
 	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/meta"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 )
@@ -169,7 +170,7 @@ func (p *txPager) commitNext(
 	ctx context.Context, queue *pageQueue, fence uint64, storeOf func(Tx) checkpoints.Store, timeout time.Duration,
 ) (items int, err error) {
 	ctx = countersign.WithCause(ctx, "") // also in a delivery, so that no job depends on the size of its page
-	ctx = datasubject.WithSlot(ctx, datasubject.Label{}, new(datasubject.Slot))
+	ctx = datasubject.WithSlot(meta.Without(ctx), datasubject.Label{}, new(datasubject.Slot))
 	var page txPage
 	var took time.Duration
 	err = p.inTx(ctx, func(ctx context.Context, tx Tx) error {

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/errkind"
+	"github.com/countersign/countersign/internal/meta"
 	"github.com/countersign/countersign/internal/valid"
 )
 
@@ -211,6 +212,9 @@ type Publication struct {
 
 	Trace string // of the commit, as it is stored. Send the [TraceHeaders] instead
 
+	// Meta has the values of [countersign.WithMeta]. A relay puts them into the publisher's context. It is not for receivers.
+	Meta meta.Values `json:"-"`
+
 	// Label stands for the effect's data subject and tenant. A relay passes it on to what the publisher records. It is not for receivers.
 	Label string `json:"-"`
 }
@@ -326,6 +330,9 @@ type EffectStatus struct {
 	RequestedAt time.Time // the store's time of the commit
 	Trace       string    // of the commit: see [countersign.Telemetry]
 	Origin      Origin    `json:",omitzero"`
+
+	// Meta has the values of [countersign.WithMeta], for its methods Get and All.
+	Meta meta.Values `json:"-"`
 
 	// While it is pending: the attempts since the first one or since the last retry by an operator, why the last one has failed, and when
 	// the next one is due. All are zero if it was not tried. After a [Rejected], Error is its reason.

@@ -67,6 +67,7 @@ func (t *task) publishEach(ctx context.Context, some []Publication, publish Publ
 			return err
 		}
 	}
+	t.logContext.Set(ctx)
 	return publish(ctx, some[last])
 }
 

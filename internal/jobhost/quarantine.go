@@ -4,6 +4,7 @@ import (
 	"log/slog"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/meta"
 )
 
 // A Quarantine is a job that has just been quarantined.
@@ -12,12 +13,14 @@ type Quarantine struct {
 	Attempt                    int
 	Reason                     string // empty if it must not be logged
 	IsGivenUp                  bool   // another job compensates for it, so it can't be retried
+
+	Meta meta.Values // zero if the logger adds them
 }
 
 // Log tells the operators. All quarantines are logged here, so that one alert finds them.
 func (q Quarantine) Log(log *slog.Logger) {
 	subject := countersign.NewSubject(countersign.JobSubject, q.ID)
-	log = log.With("subject", subject, "trigger", q.Trigger, "idempotency_id", q.IdempotencyID, "attempt", q.Attempt)
+	log = log.With("subject", subject, "trigger", q.Trigger, "idempotency_id", q.IdempotencyID, "attempt", q.Attempt, meta.Attr(q.Meta))
 	if q.Reason != "" {
 		log = log.With("error", q.Reason)
 	}

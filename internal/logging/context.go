@@ -4,6 +4,8 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+
+	"github.com/countersign/countersign/internal/meta"
 )
 
 // A Context remembers the context that a user's function was called with. A runner logs a failure after that function
@@ -29,8 +31,8 @@ func (c *Context) Clear() {
 	c.ctx = nil
 }
 
-// Bind returns a logger that passes the latest context to the handler of log. While there is none, each line keeps its
-// own.
+// Bind returns a logger that passes the latest context to the handler of log, and adds its metadata to each line. While
+// there is none, each line keeps its own.
 func (c *Context) Bind(log *slog.Logger) *slog.Logger { return slog.New(bound{log.Handler(), c}) }
 
 // or returns the latest context, or else fallback. The result drops the cancellation that came when the user's function
@@ -55,7 +57,12 @@ func (h bound) Enabled(ctx context.Context, level slog.Level) bool {
 }
 
 func (h bound) Handle(ctx context.Context, r slog.Record) error {
-	return h.next.Handle(h.context.or(ctx), r)
+	ctx = h.context.or(ctx)
+	if values := meta.Of(ctx); !values.IsZero() {
+		r = r.Clone()
+		r.AddAttrs(meta.Attr(values))
+	}
+	return h.next.Handle(ctx, r)
 }
 
 func (h bound) WithAttrs(attrs []slog.Attr) slog.Handler {

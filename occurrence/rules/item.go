@@ -67,7 +67,7 @@ func (i Item) Claimed() occurrence.Claimed {
 		Lease: occurrence.Lease{ID: i.ID, Epoch: i.Epoch, Worker: i.Worker, Number: i.Number},
 		Scope: i.Scope, Trigger: i.Trigger, IdempotencyID: i.IdempotencyID, Kind: i.Kind,
 		Payload: i.Payload, Revision: i.Revision, Attempt: i.Attempt, UncountedAttempts: i.UncountedAttempts, Cause: i.Cause, Trace: i.Trace,
-		RecordedAt: i.RecordedAt, NotBefore: i.NotBefore, LeaseUntil: i.LeaseUntil, OrderKey: i.OrderKey, LimitKey: i.LimitKey,
+		RecordedAt: i.RecordedAt, NotBefore: i.NotBefore, LeaseUntil: i.LeaseUntil, OrderKey: i.OrderKey, LimitKey: i.LimitKey, Meta: i.Meta,
 	}
 }
 

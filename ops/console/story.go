@@ -209,6 +209,7 @@ func timeline(shown []digest.Row, records map[countersign.Subject]record, proble
 		}
 		row := timelineRow{Entry: &e, Record: known(e.Subject), IsNewRecord: last == nil || last.Subject != e.Subject}
 		row.Label, row.Explanation = describe(e, row.Record)
+		row.Explanation = digest.WithMeta(row.Explanation, e)
 		row.Label = cmp.Or(folded.EventNames(), row.Label)
 		for _, event := range folded.Events {
 			row.Events = append(row.Events, eventRow{Detail: event.Detail, Value: valueOf(event.Payload)})

@@ -22,6 +22,14 @@ type Row struct {
 
 func (r Row) countEntries() int { return cmp.Or(r.Folded, 1+len(r.Events)) }
 
+// WithMeta adds the metadata of an entry to a text about it.
+func WithMeta(text string, e model.Entry) string {
+	if e.Meta == "" {
+		return text
+	}
+	return strings.TrimPrefix(text+", meta "+e.Meta, ", ")
+}
+
 func isStartOfChild(e model.Entry) bool {
 	return (e.What == "child" || e.What == "undo_child") && e.Link != ""
 }

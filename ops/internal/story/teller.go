@@ -181,6 +181,7 @@ func (t *teller) add(e model.Entry) {
 	e.HasPayload = e.HasPayload || len(e.Payload) > 0
 	if !t.payloads {
 		e.Payload = nil
+		e.Meta = ""
 	}
 	if _, _, err := e.Link.Parse(); err != nil {
 		e.Link = ""

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/meta"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 )
@@ -95,6 +96,7 @@ func encodeClaimedJob(c occurrence.Claimed) *pb.Claimed {
 		GlobalId:          c.GlobalID,
 		Cause:             string(c.Cause),
 		Trace:             c.Trace,
+		Meta:              meta.Query(c.Meta),
 		Label:             c.Label,
 	}
 }
@@ -126,6 +128,7 @@ func (d *decoder) claimedJob(m *pb.Claimed) occurrence.Claimed {
 		GlobalID:          m.GetGlobalId(),
 		Cause:             countersign.Subject(m.GetCause()),
 		Trace:             m.GetTrace(),
+		Meta:              decodeMeta(m.GetMeta()),
 		Label:             m.GetLabel(),
 	}
 }

@@ -1,9 +1,12 @@
 package wire
 
 import (
+	"context"
+
 	"cmp"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/meta"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 )
@@ -69,6 +72,7 @@ func EncodeOccurrence(o occurrence.Occurrence) *pb.Occurrence {
 		CancelledBy:       encodeAct(o.CancelledBy),
 		Cause:             string(o.Cause),
 		Trace:             o.Trace,
+		Meta:              meta.Query(o.Meta),
 		Receipts:          convertAll(o.Receipts, encodeReceipt),
 	}
 }
@@ -116,6 +120,7 @@ func (d *decoder) occurrence(m *pb.Occurrence) occurrence.Occurrence {
 		CancelledBy:       d.act(m.GetCancelledBy()),
 		Cause:             countersign.Subject(m.GetCause()),
 		Trace:             m.GetTrace(),
+		Meta:              decodeMeta(m.GetMeta()),
 		Receipts:          convertAll(m.GetReceipts(), d.receipt),
 	}
 }
@@ -157,3 +162,6 @@ func DecodeSnapshot(m *pb.Snapshot) (occurrence.Snapshot, error) {
 	s := occurrence.Snapshot{Now: d.time("now", m.GetNow()), Occurrences: notNil(jobs)}
 	return decodedResult(&d, s)
 }
+
+// decodeMeta decodes the metadata that a server has sent.
+func decodeMeta(query string) meta.Values { return meta.ParseQuery(context.Background(), query, nil) }

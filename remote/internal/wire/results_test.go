@@ -58,6 +58,7 @@ func TestEachFieldOfAResultArrives(t *testing.T) {
 	assert.ElementsMatch(t, []string{
 		"ClaimOccurrencesResponse.waited", "ClaimOccurrencesResponse.backlogs", "Claimed.traceparent", "Claimed.tracestate", "Claimed.data_subject", "Claimed.tenant_hash", // the server adds them
 		"ClaimOccurrencesResponse.unattended", "Claimed.attempt_limit", "AppendEventsResponse.error", // likewise
+		"Claimed.meta", "Occurrence.meta", // see TestMetaCrossesTheServer in package client
 		"Recorded.error", // see TestABadRecordDoesNotStopTheOthers
 	}, c.unset(), "convert each new field")
 }

@@ -770,3 +770,6 @@ FROM (
 ) c
 LEFT JOIN {s}.queues q ON q.queue_key = c.queue_key AND q.application = 0
 WHERE c.tick IS NOT NULL OR c.last_error IS NOT NULL;
+
+ALTER TABLE {s}.new_jobs ADD COLUMN meta text;
+COMMENT ON COLUMN {s}.new_jobs.meta IS 'small values that follow the work, as a query string';

@@ -672,7 +672,11 @@ type Record struct {
 	// Keeps unique_key taken until the other job is completed, quarantined or cancelled: also while it runs
 	// or waits for a retry, and while a flow sleeps or is held. Set it in all records with that key. It
 	// requires unique_key, and can't go with replace.
-	UntilEnded    bool `protobuf:"varint,15,opt,name=until_ended,json=untilEnded,proto3" json:"until_ended,omitempty"`
+	UntilEnded bool `protobuf:"varint,15,opt,name=until_ended,json=untilEnded,proto3" json:"until_ended,omitempty"`
+	// Small values that follow the work, as a query string: "request=r-7&user=42". Keys and
+	// values have 256 bytes together, before escaping. One that is malformed or does not fit is left out. In a
+	// handler, pass Claimed.meta, unless the new job drops Claimed.data_subject because of its unique key.
+	Meta          string `protobuf:"bytes,16,opt,name=meta,proto3" json:"meta,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -812,7 +816,14 @@ func (x *Record) GetUntilEnded() bool {
 	return false
 }
 
-// The fields 1 to 15 are those of Record.
+func (x *Record) GetMeta() string {
+	if x != nil {
+		return x.Meta
+	}
+	return ""
+}
+
+// The fields 1 to 16 are those of Record.
 type RecordOccurrenceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Trigger       string                 `protobuf:"bytes,1,opt,name=trigger,proto3" json:"trigger,omitempty"`
@@ -831,6 +842,7 @@ type RecordOccurrenceRequest struct {
 	LimitKey    string                 `protobuf:"bytes,13,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
 	DataSubject string                 `protobuf:"bytes,14,opt,name=data_subject,json=dataSubject,proto3" json:"data_subject,omitempty"`
 	UntilEnded  bool                   `protobuf:"varint,15,opt,name=until_ended,json=untilEnded,proto3" json:"until_ended,omitempty"`
+	Meta        string                 `protobuf:"bytes,16,opt,name=meta,proto3" json:"meta,omitempty"`
 	Scope       *Scope                 `protobuf:"bytes,100,opt,name=scope,proto3" json:"scope,omitempty"`
 	// As in RecordOccurrencesRequest.
 	Cause         string `protobuf:"bytes,101,opt,name=cause,proto3" json:"cause,omitempty"`
@@ -971,6 +983,13 @@ func (x *RecordOccurrenceRequest) GetUntilEnded() bool {
 		return x.UntilEnded
 	}
 	return false
+}
+
+func (x *RecordOccurrenceRequest) GetMeta() string {
+	if x != nil {
+		return x.Meta
+	}
+	return ""
 }
 
 func (x *RecordOccurrenceRequest) GetScope() *Scope {
@@ -2200,7 +2219,9 @@ type Claimed struct {
 	TenantHash  string `protobuf:"bytes,24,opt,name=tenant_hash,json=tenantHash,proto3" json:"tenant_hash,omitempty"`
 	// The number of attempts that the trigger has in this queue at the time of the claim. This attempt is the
 	// last if attempt minus uncounted_attempts has reached it. It is 0 if the server can't tell.
-	AttemptLimit  int32 `protobuf:"varint,25,opt,name=attempt_limit,json=attemptLimit,proto3" json:"attempt_limit,omitempty"`
+	AttemptLimit int32 `protobuf:"varint,25,opt,name=attempt_limit,json=attemptLimit,proto3" json:"attempt_limit,omitempty"`
+	// As in Record.
+	Meta          string `protobuf:"bytes,26,opt,name=meta,proto3" json:"meta,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2408,6 +2429,13 @@ func (x *Claimed) GetAttemptLimit() int32 {
 		return x.AttemptLimit
 	}
 	return 0
+}
+
+func (x *Claimed) GetMeta() string {
+	if x != nil {
+		return x.Meta
+	}
+	return ""
 }
 
 type RenewOccurrenceLeaseRequest struct {
@@ -3075,7 +3103,9 @@ type Occurrence struct {
 	// How often it was tried before the last retry by an operator. If it is 0 although retried_by is set, the number is not known.
 	EarlierAttempts int32 `protobuf:"varint,34,opt,name=earlier_attempts,json=earlierAttempts,proto3" json:"earlier_attempts,omitempty"`
 	// As it was recorded. Is empty if the job was pruned.
-	LimitKey      string `protobuf:"bytes,35,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
+	LimitKey string `protobuf:"bytes,35,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
+	// As in Record. Is empty if the job was pruned.
+	Meta          string `protobuf:"bytes,36,opt,name=meta,proto3" json:"meta,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3351,6 +3381,13 @@ func (x *Occurrence) GetEarlierAttempts() int32 {
 func (x *Occurrence) GetLimitKey() string {
 	if x != nil {
 		return x.LimitKey
+	}
+	return ""
+}
+
+func (x *Occurrence) GetMeta() string {
+	if x != nil {
+		return x.Meta
 	}
 	return ""
 }
@@ -8050,7 +8087,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x0fTriggerRevision\x121\n" +
 	"\atrigger\x18\x01 \x01(\v2\x17.countersign.v1.TriggerR\atrigger\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\rR\brevision\x12?\n" +
-	"\rregistered_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\fregisteredAt\"\x90\x04\n" +
+	"\rregistered_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\fregisteredAt\"\xa4\x04\n" +
 	"\x06Record\x12\x18\n" +
 	"\atrigger\x18\x01 \x01(\tR\atrigger\x12%\n" +
 	"\x0eidempotency_id\x18\x02 \x01(\tR\ridempotencyId\x12\x18\n" +
@@ -8071,7 +8108,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\tlimit_key\x18\r \x01(\tR\blimitKey\x12!\n" +
 	"\fdata_subject\x18\x0e \x01(\tR\vdataSubject\x12\x1f\n" +
 	"\vuntil_ended\x18\x0f \x01(\bR\n" +
-	"untilEnded\"\xe4\x04\n" +
+	"untilEnded\x12\x12\n" +
+	"\x04meta\x18\x10 \x01(\tR\x04meta\"\xf8\x04\n" +
 	"\x17RecordOccurrenceRequest\x12\x18\n" +
 	"\atrigger\x18\x01 \x01(\tR\atrigger\x12%\n" +
 	"\x0eidempotency_id\x18\x02 \x01(\tR\ridempotencyId\x12\x18\n" +
@@ -8092,7 +8130,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\tlimit_key\x18\r \x01(\tR\blimitKey\x12!\n" +
 	"\fdata_subject\x18\x0e \x01(\tR\vdataSubject\x12\x1f\n" +
 	"\vuntil_ended\x18\x0f \x01(\bR\n" +
-	"untilEnded\x12+\n" +
+	"untilEnded\x12\x12\n" +
+	"\x04meta\x18\x10 \x01(\tR\x04meta\x12+\n" +
 	"\x05scope\x18d \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x14\n" +
 	"\x05cause\x18e \x01(\tR\x05cause\"U\n" +
 	"\x18RecordOccurrenceResponse\x12\x0e\n" +
@@ -8183,7 +8222,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\atrigger\x18\x02 \x01(\tR\atrigger\x12\x12\n" +
 	"\x04jobs\x18\x03 \x01(\x05R\x04jobs\x123\n" +
 	"\anext_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x06nextAt\x12-\n" +
-	"\x04wait\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xbf\x06\n" +
+	"\x04wait\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xd3\x06\n" +
 	"\aClaimed\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x12+\n" +
 	"\x05scope\x18\x02 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
@@ -8216,7 +8255,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\fdata_subject\x18\x17 \x01(\tR\vdataSubject\x12\x1f\n" +
 	"\vtenant_hash\x18\x18 \x01(\tR\n" +
 	"tenantHash\x12#\n" +
-	"\rattempt_limit\x18\x19 \x01(\x05R\fattemptLimit\"\x80\x01\n" +
+	"\rattempt_limit\x18\x19 \x01(\x05R\fattemptLimit\x12\x12\n" +
+	"\x04meta\x18\x1a \x01(\tR\x04meta\"\x80\x01\n" +
 	"\x1bRenewOccurrenceLeaseRequest\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x121\n" +
 	"\x06length\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06length\x12\x18\n" +
@@ -8258,7 +8298,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
 	"\atrigger\x18\x03 \x01(\tR\atrigger\x12%\n" +
-	"\x0eidempotency_id\x18\x04 \x01(\tR\ridempotencyId\"\xd5\n" +
+	"\x0eidempotency_id\x18\x04 \x01(\tR\ridempotencyId\"\xe9\n" +
 	"\n" +
 	"\n" +
 	"Occurrence\x12+\n" +
@@ -8306,7 +8346,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\n" +
 	"claimed_at\x18! \x01(\v2\x1a.google.protobuf.TimestampR\tclaimedAt\x12)\n" +
 	"\x10earlier_attempts\x18\" \x01(\x05R\x0fearlierAttempts\x12\x1b\n" +
-	"\tlimit_key\x18# \x01(\tR\blimitKey\"e\n" +
+	"\tlimit_key\x18# \x01(\tR\blimitKey\x12\x12\n" +
+	"\x04meta\x18$ \x01(\tR\x04meta\"e\n" +
 	"\x03Act\x12\x1a\n" +
 	"\boperator\x18\x01 \x01(\tR\boperator\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12*\n" +

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/meta"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
@@ -40,6 +41,7 @@ func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore
 	if req.Start != nil {
 		r.bytes += len(req.Start.Input)
 		u.trace = telemetry.Trace(ctx, s.handle.Telemetry)
+		u.meta = meta.Of(ctx)
 	}
 	if err := s.execute(ctx, r); err != nil {
 		return flowstore.Updated{}, err
@@ -61,6 +63,7 @@ func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore
 type update struct {
 	flowstore.Update
 	trace     string                  // for a child
+	meta      meta.Values             // likewise
 	ownCancel *flowstore.Cancellation // that this transaction has accepted, or nil
 
 	result flowstore.Updated
@@ -293,7 +296,7 @@ func (u *update) newChild(parent *openFlow) jobqueue.NewJob {
 		Trace: u.trace,
 		Label: datasubject.Parse(u.Start.Label),
 		Record: occurrence.Record{
-			Trigger: jobstep.FlowTrigger(child.Name), IdempotencyID: child.ID, Payload: u.Start.Input,
+			Trigger: jobstep.FlowTrigger(child.Name), IdempotencyID: child.ID, Payload: u.Start.Input, Meta: u.meta,
 			Priority: parent.job.Priority, OrderKey: u.Start.OrderKey, LimitKey: cmp.Or(u.Start.LimitKey, parent.job.LimitKey),
 		},
 	}

@@ -50,6 +50,7 @@ func GiveUp(ctx context.Context, tx driver.Tx, failed []FailedJob, now time.Time
 		marked.Add(schema.OccurrenceRow{Queue: f.Queue, Item: f.Item})
 		record := occurrence.Record{Trigger: occurrence.GiveUpTrigger(f.Trigger), IdempotencyID: f.IdempotencyID, Payload: []byte("{}"), Priority: f.Priority, OrderKey: f.OrderKey}
 		record.LimitKey = f.LimitKey
+		record.Meta = f.Meta
 		jobs[i] = NewJob{Record: record, Queue: f.Queue, Scope: f.Scope, Cause: countersign.NewSubject(countersign.JobSubject, f.ID)}
 		jobs[i].Label = labels[schema.JobLabelKey(f.Scope, f.Number)]
 	}

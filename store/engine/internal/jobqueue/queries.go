@@ -23,7 +23,7 @@ var (
 // The queries and updates of jobs.
 var (
 	NumberByID         = table.NewQuery(schema.IDTable, "queue_key occurrence_id", "")
-	LockOccurrence     = table.With(schema.OccurrenceAt, table.Locked, table.Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts given_up_at limit_key"))
+	LockOccurrence     = table.With(schema.OccurrenceAt, table.Locked, table.Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts trace given_up_at limit_key"))
 	LockWholeJob       = table.With(schema.OccurrenceAt, table.Locked)
 	NumberByUniqueKey  = table.NewQuery(schema.UniqueKeyTable, "queue_key trigger_id unique_key", "")
 	LockUniqueKey      = table.With(NumberByUniqueKey, table.Locked)

@@ -132,7 +132,7 @@ func (r *Relays) leaseSome(ctx context.Context, req relay.ClaimEffects, due *due
 
 // finishClaim follows the commit of a claim.
 func (r *Relays) finishClaim(ctx context.Context, c *effectClaim) {
-	reportParks(ctx, c.request.Logger, c.parks)
+	r.reportParks(ctx, c.request.Logger, c.parks)
 	for i := range c.claimed {
 		c.claimed[i].AskedAt = c.began
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/isolation"
+	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -104,9 +105,9 @@ func (c choice) claimed(storeID, owner string, labels effectLabels) relay.Claime
 			Attempt:     1,
 			Repeated:    c.lease.IsRepeated(row.Effect),
 			CommittedAt: row.CommittedAt,
-			Trace:       row.Trace,
 			Label:       labels.toPassOn(owner, *row),
 		}
+		p.Trace, p.Meta = telemetry.SplitMeta(row.TraceAndMeta)
 		if i == 0 { // the lease counts only the attempts of the first effect
 			p.Attempt = c.lease.Attempts
 		}

@@ -121,7 +121,7 @@ func TestRelayWithoutKindsGetsAllKinds(t *testing.T) {
 
 func TestOnlyTheFirstPublicationHasEarlierAttempts(t *testing.T) {
 	queued := queueOf("mail", "mail")
-	queued[1].Trace = "trace"
+	queued[1].TraceAndMeta = "trace"
 	c := choice{lease: relayrules.OwnerLease{Epoch: 7, Attempts: 3, Through: 1}, effects: queued}
 	assert.Equal(t, relay.Claimed{Lease: relay.Lease{Owner: "o", Epoch: 7}, Publications: []relay.Publication{
 		{ID: relayrules.PublicationID("s", "o", "a"), Owner: "o", Effect: queued[0].Effect, Attempt: 3, Repeated: true},

@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/meta"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/internal/runner"
@@ -39,7 +40,7 @@ func (r *Relays) SendMessages(ctx context.Context, req relay.SendMessages) error
 	if err := r.id.BeforeWork(ctx); err != nil {
 		return err
 	}
-	s := newSending(req.Messages, schema.OriginOf(ctx, ""), telemetry.Trace(ctx, r.telemetry))
+	s := newSending(req.Messages, schema.OriginOf(ctx, ""), telemetry.JoinMeta(telemetry.Trace(ctx, r.telemetry), meta.Of(ctx)))
 	s.keyMaker = r.keyMaker
 	s.label = datasubject.Of(ctx)
 	s.noteIn(runner.OwnWorkOf(ctx))
@@ -57,7 +58,7 @@ func (r *Relays) SendMessages(ctx context.Context, req relay.SendMessages) error
 // A sending is a transaction that stores messages as the effects of reserved owners.
 type sending struct {
 	owners     []ownerMessages // sorted by id, so that all transactions lock them in one order
-	trace      string
+	trace      string          // with the metadata
 	label      datasubject.Label
 	keyMaker   txn.KeyMaker
 	isRepeated bool // an earlier transaction may have committed
@@ -155,7 +156,7 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 			continue
 		}
 		for _, row := range added {
-			row.Trace = s.trace
+			row.TraceAndMeta = s.trace
 			outbox.Add(row)
 			labels.AddMessage(o.id, row, s.label)
 		}

@@ -82,7 +82,7 @@ func finishSettlement(ctx context.Context, r *Relays, req relay.SettleEffects, s
 		wakesRelays = r.isolation.leave(req.Lease, r.settlement) || s.owner.DueKind != ""
 	}
 	if err == nil {
-		reportParks(ctx, req.Logger, s.parks)
+		r.reportParks(ctx, req.Logger, s.parks)
 	}
 	if wakesRelays {
 		r.changed(ownerrows.EffectsNotice)

@@ -54,7 +54,7 @@ func (w *effectWrites) park(owner *schema.OwnerRow, e durable.Effect, reason str
 	if owner.HasKey() && owner.HeldAt == 0 {
 		owner.HeldAt = e.AcceptedAt
 	}
-	return parkReport{owner: owner.ID, effect: e.ID, reason: reason, holdsKey: owner.HeldAt == e.AcceptedAt}
+	return parkReport{ownerKey: owner.Key, owner: owner.ID, effect: e.ID, reason: reason, holdsKey: owner.HeldAt == e.AcceptedAt}
 }
 
 // write writes them after some others. The operator who has retried a parked effect before stays recorded.

@@ -265,7 +265,7 @@ type newEffects struct {
 // add adds an effect of a request. receipt is the zero value, unless the batch also ends the effect.
 func (w *newEffects) add(o *Owner, r *Request, e durable.Effect, receipt durable.Receipt, now time.Time) {
 	row := schema.NewEffectRow(o.Key, e, receipt.ID, now)
-	row.Trace = r.Trace
+	row.TraceAndMeta = r.TraceAndMeta
 	row.Origin = r.Origin
 	w.rows.Add(row)
 	w.labels.AddMessage(o.ID, row, r.Label)

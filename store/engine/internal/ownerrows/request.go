@@ -11,11 +11,11 @@ import (
 // A Request is one write of an owner, on its way to a group.
 type Request struct {
 	group.Ticket
-	Op    string // as in [durable.UnknownOutcomeError]
-	Touch ownerrules.Touch
-	Size  int // in bytes, about
-	Trace string
-	Rule  func(ownerrules.Slice) (ownerrules.Plan, error)
+	Op           string // as in [durable.UnknownOutcomeError]
+	Touch        ownerrules.Touch
+	Size         int // in bytes, about
+	TraceAndMeta string
+	Rule         func(ownerrules.Slice) (ownerrules.Plan, error)
 
 	Origin relay.Origin      // of its effects
 	Label  datasubject.Label // likewise

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	ownerrules "github.com/countersign/countersign/durable/rules"
 	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/meta"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
@@ -52,7 +53,7 @@ func (o *Owners) CommitOwner(ctx context.Context, c durable.Commit) (res durable
 		if err := o.id.BeforeWork(ctx); err != nil {
 			return durable.Committed{}, err
 		}
-		r.Trace = telemetry.Trace(ctx, o.telemetry)
+		r.TraceAndMeta = telemetry.JoinMeta(telemetry.Trace(ctx, o.telemetry), meta.Of(ctx))
 		r.Origin = schema.OriginOf(ctx, c.Tenant)
 		r.Label = datasubject.Of(ctx)
 		own := runner.OwnWorkOf(ctx)

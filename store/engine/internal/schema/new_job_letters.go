@@ -2,6 +2,7 @@ package schema
 
 import (
 	"cmp"
+	"context"
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/digest"
+	"github.com/countersign/countersign/internal/meta"
 	"github.com/countersign/countersign/internal/repeat"
 )
 
@@ -68,7 +70,7 @@ func NewJobOfLetter(o deadletter.Origin, c deadletter.Content) NewJobRow {
 		Kind: c.Subject, Payload: string(c.Body), ID: values["id"], Tenant: values["tenant"], EventStore: values["event_store"],
 		OrderKey: values["order_key"], UniqueKey: values["unique_key"], LimitKey: values["limit_key"],
 		Cause: values["cause"], Traceparent: values["traceparent"], Tracestate: values["tracestate"], InsertedAt: o.PublishedAt,
-		DataSubject: values["data_subject"],
+		DataSubject: values["data_subject"], Meta: values["meta"],
 	}
 	r.Priority, _ = strconv.Atoi(values["priority"]) // both are zero without their header
 	r.DueAt, _ = time.Parse(time.RFC3339Nano, values["run_at"])
@@ -89,6 +91,7 @@ func (r NewJobRow) headers() (all []deadletter.Header) {
 	add("limit_key", r.LimitKey)
 	add("cause", r.Cause)
 	add("data_subject", r.Label().Text())
+	add("meta", meta.Query(meta.ParseQuery(context.Background(), r.Meta, nil))) // without what is too long
 	add("traceparent", r.Traceparent)
 	add("tracestate", r.Tracestate)
 	if r.Priority != 0 {

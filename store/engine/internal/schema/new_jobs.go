@@ -35,6 +35,7 @@ type NewJobRow struct {
 	Tracestate  string
 
 	DataSubject string // in plain text, or the text of a label
+	Meta        string // a query string, as the caller has written it
 
 	InsertedAt time.Time
 	DueAt      time.Time // zero is at once
@@ -60,6 +61,7 @@ var (
 			table.Optional("inserted_at", &r.InsertedAt),
 			table.Optional("due_at", &r.DueAt),
 			table.Optional("data_subject", &r.DataSubject).Max(idBytes),
+			table.Optional("meta", &r.Meta),
 		}
 	})
 

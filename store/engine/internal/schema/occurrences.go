@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -20,6 +21,9 @@ type (
 		At    int64
 		Acts  []byte // [OccurrenceActs], in JSON
 		Wake  Wake
+
+		// TraceAndMeta is the column trace: see [telemetry.JoinMeta]. [OccurrenceRow.ToItem] fills the item's two fields from it.
+		TraceAndMeta string
 	}
 
 	// A Phase is the state of a job as the due index has it.
@@ -82,7 +86,7 @@ var (
 			table.Optional("ended_at", &r.EndedAt),
 			table.Optional("acts", &r.Acts),
 			table.Optional("cause", (*string)(&r.Cause)),
-			table.Optional("trace", &r.Trace).Max(countersign.MaxTraceBytes),
+			table.Optional("trace", &r.TraceAndMeta).Max(countersign.MaxTraceBytes),
 			table.Optional("event_store", &r.Wake.EventStore).Max(idBytes),
 			table.Optional("wake_at", &r.Wake.At),
 			table.Optional("unique_key", &r.UniqueKey).Max(idBytes),
@@ -114,7 +118,7 @@ func NewIDRow(queue int64, i *queuerules.Item) IDRow {
 
 // NewOccurrenceRow returns the row of an item as it is now.
 func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceRow {
-	r := OccurrenceRow{Queue: queue, Item: i}
+	r := OccurrenceRow{Queue: queue, Item: i, TraceAndMeta: telemetry.JoinMeta(i.Trace, i.Meta)}
 	switch i.State {
 	case occurrence.Waiting:
 		r.Phase = Delayed
@@ -167,6 +171,7 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 	i := r.Item
 	i.Scope = scope
+	i.Trace, i.Meta = telemetry.SplitMeta(r.TraceAndMeta)
 	i.ID = occurrence.ID(scope, i.Trigger, i.IdempotencyID)
 	switch r.Phase {
 	case Ready, Delayed:

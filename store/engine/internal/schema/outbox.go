@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -21,11 +22,11 @@ type (
 	EffectRow struct {
 		Owner int64
 		durable.Effect
-		Phase       EffectPhase
-		ReceiptID   string // "" while the effect is pending; see also [EffectRow.OwnReceipt]
-		CommittedAt time.Time
-		Trace       string // of the commit: see [countersign.Telemetry]
-		Origin      relay.Origin
+		Phase        EffectPhase
+		ReceiptID    string // "" while the effect is pending; see also [EffectRow.OwnReceipt]
+		CommittedAt  time.Time
+		TraceAndMeta string // of the commit: see [telemetry.JoinMeta]
+		Origin       relay.Origin
 	}
 
 	// A ReceiptRow says how an effect has ended.
@@ -70,7 +71,7 @@ var (
 			table.Optional("phase", (*int64)(&r.Phase)),
 			table.Optional("receipt_id", &r.ReceiptID).Max(idBytes),
 			table.Required("committed_at", &r.CommittedAt),
-			table.Optional("trace", &r.Trace).Max(countersign.MaxTraceBytes),
+			table.Optional("trace", &r.TraceAndMeta).Max(countersign.MaxTraceBytes),
 			table.Optional("cause", (*string)(&r.Origin.Cause)).Max(subjectBytes),
 			table.Optional("tenant", &r.Origin.Tenant).Max(idBytes),
 			table.Optional("has_origin", &r.Origin.IsKnown),
@@ -165,7 +166,8 @@ func (r EffectRow) Key() EffectKey { return EffectKey{Owner: r.Owner, ID: r.ID} 
 
 // Status returns what the row alone says about its effect.
 func (r EffectRow) Status() relay.EffectStatus {
-	return relay.EffectStatus{Effect: r.Effect, RequestedAt: r.CommittedAt, Trace: r.Trace, Origin: r.Origin}
+	trace, values := telemetry.SplitMeta(r.TraceAndMeta)
+	return relay.EffectStatus{Effect: r.Effect, RequestedAt: r.CommittedAt, Trace: trace, Meta: values, Origin: r.Origin}
 }
 
 // OriginOf returns the origin of the effects that are committed with a context. named is the tenant that the caller names, or "".

@@ -54,7 +54,7 @@ func (c *claim) reserveBytes(t *claimTrigger, job *schema.OccurrenceRow) bool {
 		return true
 	}
 	names := driver.BytesOf(t.Scope.EventStore, t.Scope.Namespace, c.request.Worker,
-		job.Trigger, job.IdempotencyID, job.OrderKey, job.LimitKey, string(job.Cause), job.Trace)
+		job.Trigger, job.IdempotencyID, job.OrderKey, job.LimitKey, string(job.Cause), job.TraceAndMeta)
 	size := len(job.Payload) + copiesOfName*names + jobAllowance
 	if len(c.claimed) > 0 && c.bytes+size > c.Remote.maxBytes {
 		c.isFull = true

@@ -19,7 +19,7 @@ func (c *claim) noteQuarantine(job queuerules.Item, needsGivingUp bool) {
 	}
 	c.quarantined = append(c.quarantined, jobhost.Quarantine{
 		ID: job.ID, Trigger: job.Trigger, IdempotencyID: job.IdempotencyID, Attempt: job.Attempt,
-		Reason: reason, IsGivenUp: needsGivingUp || !job.GivenUpAt.IsZero(),
+		Reason: reason, IsGivenUp: needsGivingUp || !job.GivenUpAt.IsZero(), Meta: job.Meta,
 	})
 }
 

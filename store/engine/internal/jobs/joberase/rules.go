@@ -40,7 +40,7 @@ func erasedJob(row schema.OccurrenceRow, req occurrence.EraseOccurrence, now tim
 	row.UniqueKey = ""
 	row.LimitKey = ""
 	row.Cause = ""
-	row.Trace = ""
+	row.TraceAndMeta = ""
 	row.SetWake(req.Scope.EventStore)
 	return row
 }

@@ -729,3 +729,5 @@ FROM (
 ) c
 LEFT JOIN {p}queues q ON q.queue_key = c.queue_key AND q.application = 0
 WHERE c.tick IS NOT NULL OR c.last_error IS NOT NULL;
+
+ALTER TABLE {p}new_jobs ADD COLUMN meta TEXT /* small values that follow the work, as a query string */;
