@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/meta"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/stretchr/testify/assert"
@@ -121,6 +122,10 @@ var rowCases = []rowCase{
 	{onBoth, "traceparent", "'none'", "", ""},
 	{onBoth, "traceparent", "7", "", ""},
 
+	{onBoth, "meta", "'user=%FF&request=r-7'", "request=r-7&user=%FF", ""},
+	{onBoth, "meta", "'long=" + strings.Repeat("x", 5000) + "&bad=%&request=r-7'", "request=r-7", ""},
+	{onBoth, "meta", "7", "", ""},
+
 	// Whoever sets the store's column gets past the checks, but must not leave a row that the store can't read.
 	{onSQLite, "id, inserted_at", "x'01', 1", "", "inserted_at_is_set_by_the_store"},
 	{onSQLite, "payload, inserted_at", "NULL, 1", "", "inserted_at_is_set_by_the_store"},
@@ -208,7 +213,7 @@ func (n NewJobs) insertRow(t *testing.T, c rowCase) {
 func columnsOf(job occurrence.Occurrence) map[string]string {
 	all := map[string]string{
 		"kind": job.Trigger, "id": job.IdempotencyID, "payload": string(job.Payload), "cause": string(job.Cause),
-		"order_key": job.OrderKey, "unique_key": job.UniqueKey, "limit_key": job.LimitKey,
+		"order_key": job.OrderKey, "unique_key": job.UniqueKey, "limit_key": job.LimitKey, "meta": meta.Query(job.Meta),
 	}
 	if job.Priority != 0 {
 		all["priority"] = fmt.Sprint(job.Priority)
