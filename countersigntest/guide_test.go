@@ -25,7 +25,8 @@ var SendInvoice = occurrence.Define[Invoice]("send-invoice", occurrence.JobOptio
 type Sale struct{ Order string }
 
 func buyBook(ctx context.Context, db *sqlite.Store, messageID string) (string, error) {
-	return once.Do(ctx, db, once.Message{Handler: "buy-book", ID: messageID}, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
+	message := once.Message{Handler: "buy-book", ID: messageID, PublishedNow: true}
+	return once.Do(ctx, db, message, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
 		if _, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET books = books - 1"); err != nil {
 			return "", err
 		}

@@ -6,6 +6,7 @@ import (
 	"go/token"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,9 +26,12 @@ func readText(t *testing.T, path string) string {
 // firstKey is where the keys begin in the arguments of a logger's methods.
 var firstKey = map[string]int{"With": 0, "Info": 1, "Warn": 1, "Error": 1, "InfoContext": 2, "WarnContext": 2, "ErrorContext": 2, "Log": 3}
 
-// Nobody adds a key to the log without a line in the reference.
+// Nobody adds a key to the log without a line in the reference, or in the list of this package's documentation.
 func TestLogKeysAreDocumented(t *testing.T) {
 	guide, keys := readText(t, "../docs/reference/telemetry.md"), map[string]bool{}
+	for _, item := range regexp.MustCompile(`(?m)^//   - ([a-z_, ]+):`).FindAllStringSubmatch(readText(t, "doc.go"), -1) {
+		guide += "`" + strings.ReplaceAll(item[1], ", ", "` `") + "`"
+	}
 	for _, folder := range []string{"occurrence", "relay", "ack", "ack/internal/letters", "ack/internal/receiver", "eventlog", "retention", "idempotency", "projection", "once", "app"} {
 		files, err := filepath.Glob("../" + folder + "/*.go")
 		require.NoError(t, err)

@@ -24,7 +24,10 @@ var page []byte
 // newServer returns the API. userOf is your authentication, and returns the id of the user or an empty string.
 func (s *service) newServer(address string, userOf func(*http.Request) string) *http.Server {
 	routes := http.NewServeMux()
-	server := &http.Server{Addr: address, Handler: routes}
+	limited := http.NewServeMux()
+	limited.Handle("PUT /", limitRequests(32, routes))
+	limited.Handle("/", routes) // a stream would keep its slot, and a burst must not fail the health probe
+	server := &http.Server{Addr: address, Handler: limited, ReadTimeout: time.Minute}
 	serving, endStreams := context.WithCancel(context.Background())
 	server.RegisterOnShutdown(endStreams) // or else each shutdown would wait for the open streams
 

@@ -69,7 +69,7 @@ func run(ctx context.Context, file, address, adminAddress, oldOrders string) err
 		service.ServeAdmin(&http.Server{Addr: adminAddress, Handler: admin})
 		log.Printf("the console is at http://%s/console/", adminAddress)
 	}
-	service.Serve(&http.Server{Addr: address, Handler: newAPI(db)})
+	service.Serve(&http.Server{Addr: address, Handler: limitRequests(32, newAPI(db)), ReadTimeout: time.Minute})
 	log.Print("the shop listens on ", address)
 	return service.Run(ctx)
 }

@@ -61,10 +61,12 @@ func newShop(ctx context.Context, db *sqlite.Store, charge chargeFunc, unsubscri
 
 	// See docs/guides/http.md. The response, the jobs and the outbox messages of a request inherit its data subject.
 	retries := idempotency.Options{Caller: customer, DataSubject: customer, On4xx: idempotency.RollBackRows}
-	s.routes.Handle("POST /orders", idempotency.Handler(db, placeOrder, retries))
-	s.routes.Handle("DELETE /account", idempotency.Handler(db, deleteAccount, retries))
-	s.routes.HandleFunc("GET /orders/{id}", s.showOrder)
-	s.routes.Handle("GET /healthz", s.service.Health())
+	api := http.NewServeMux()
+	api.Handle("POST /orders", idempotency.Handler(db, placeOrder, retries))
+	api.Handle("DELETE /account", idempotency.Handler(db, deleteAccount, retries))
+	api.HandleFunc("GET /orders/{id}", s.showOrder)
+	s.routes.Handle("/", limitRequests(32, api))
+	s.routes.Handle("GET /healthz", s.service.Health()) // outside the limit, or a burst would fail the probe
 	return s, nil
 }
 

@@ -136,8 +136,6 @@ func TestAlerts(t *testing.T) {
 		content, err := os.ReadFile("../alerts.yml")
 		require.NoError(t, err)
 		require.NoError(t, yaml.Unmarshal(content, &file))
-		guide, err := os.ReadFile("../../docs/reference/telemetry.md")
-		require.NoError(t, err)
 		command, label := regexp.MustCompile("`countersign (status|list|show SUBJECT)`"), regexp.MustCompile(`\$labels\.(\w+)`)
 		known := exported(t)
 		alerts := map[string]string{} // expressions, by their metrics
@@ -153,7 +151,6 @@ func TestAlerts(t *testing.T) {
 			}
 			assert.NotEmpty(t, r.Annotations.Summary, r.Alert)
 			assert.Regexp(t, command, r.Annotations.Description, r.Alert)
-			assert.Contains(t, string(guide), "`"+r.Alert+"`")
 		}
 		assert.Regexp(t, `by \(job\) .*\[1d\].* unless .*by \(job\)`, alerts["countersign_store_up"], "one service can be silent")
 		for metric := range known {

@@ -15,4 +15,7 @@
 //	}
 //
 // The guide is docs/run/operating.md, and docs/reference/command.md says what differs from the command countersign.
+//
+// The input of scripts on Windows is accepted: a list can have its line ends, and a JSON value can have a byte order
+// mark.
 package command

@@ -49,6 +49,9 @@
 // request that fails. A row that another process has locked delays only the requests that need
 // it. [Store.InTx], and so once.Do, has a transaction of its own.
 //
+// InTx notices a ROLLBACK of your function only after the SQL text that has it. Later statements in that text still
+// run, and commit on their own.
+//
 // An append follows the event types and constraints that are registered when it gets its
 // lock. If a constraint is registered meanwhile, the event is indexed for it before the
 // next append.
@@ -114,6 +117,9 @@
 // Of your own transactions that append events or enqueue work at the same time, one sends
 // NOTIFY inside it, and the others do so in [Tx.Committed]. So don't PREPARE such a
 // transaction for a two-phase commit.
+//
+// Of the open transactions that insert into new_jobs, only one at a time sends NOTIFY, so that their commits don't
+// queue. The rows of the others can wait for the next poll.
 //
 // # Poolers
 //

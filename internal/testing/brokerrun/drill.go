@@ -62,6 +62,17 @@ type Clients struct {
 // Each fault is a subtest, and happens during traffic. Afterwards the work must resume without help, and the [books]
 // must show each message once for each consumer, in order where the manual promises that.
 //
+// Each key has two kinds of messages, and two consumers get every message. One has the setting that keeps a key's
+// order, and on RabbitMQ a dead-letter exchange. The other has the broker's defaults. The faults are:
+//
+//   - On one node: SIGKILL of all processes, a long outage of the broker while one message keeps failing, a freeze of
+//     the broker, an outage of the database, and SIGTERM.
+//   - On three nodes: SIGKILL of a worker, a kill and a freeze of the leader, an outage of the database, and SIGTERM.
+//
+// After the database's outage, the work must resume within 18 seconds. Alerts with a limit of ten seconds must be red
+// during the outages. At the end, the drill sends messages that always fail or are too large, and requires an alarm for
+// each.
+//
 // The processes run the calling test again, so it must do nothing else.
 func RunDrill(t *testing.T, d Drill) {
 	t.Helper()

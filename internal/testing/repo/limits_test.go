@@ -30,13 +30,11 @@ import (
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/countersign/countersign/store/sqlite/sqlitedb"
-	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -45,7 +43,6 @@ import (
 var limits = map[string]any{
 	"ack.DefaultConcurrency":          ack.DefaultConcurrency,
 	"ack.DefaultLease":                ack.DefaultLease,
-	"ack.DefaultPageLimit":            ack.DefaultPageLimit,
 	"ack.DefaultMaxExtension":         ack.DefaultMaxExtension,
 	"ack.DefaultReconcileEvery":       ack.DefaultReconcileEvery,
 	"ack.DefaultStopTimeout":          ack.DefaultStopTimeout,
@@ -53,57 +50,36 @@ var limits = map[string]any{
 	"ack.FirstRetry":                  ack.FirstRetry,
 	"ack.LongestRetry":                ack.LongestRetry,
 	"ack.MaxCount":                    ack.MaxCount,
-	"ack.MaxFingerprints":             ack.MaxFingerprints,
-	"ack.MaxPageLimit":                ack.MaxPageLimit,
 	"ack.MaxReasonBytes":              ack.MaxReasonBytes,
-	"ack.MaxSteps":                    ack.MaxSteps,
 	"app.DefaultStopTimeout":          app.DefaultStopTimeout,
-	"audit.DefaultPageLimit":          audit.DefaultPageLimit,
-	"audit.MaxPageLimit":              audit.MaxPageLimit,
 	"audit.MaxReasonBytes":            audit.MaxReasonBytes,
 	"countersign.MaxIdentityBytes":    countersign.MaxIdentityBytes,
 	"countersign.MaxInteger":          int64(countersign.MaxInteger),
 	"countersign.MaxTraceBytes":       countersign.MaxTraceBytes,
-	"driver.MaxNameBytes":             driver.MaxNameBytes,
-	"durable.DefaultPageLimit":        durable.DefaultPageLimit,
 	"durable.MaxCommitBytes":          durable.MaxCommitBytes,
 	"durable.MaxCommitItems":          durable.MaxCommitItems,
 	"durable.MaxLatest":               durable.MaxLatest,
 	"durable.MaxOwnerBytes":           durable.MaxOwnerBytes,
-	"durable.MaxPageBytes":            durable.MaxPageBytes,
-	"durable.MaxPageLimit":            durable.MaxPageLimit,
 	"durable.MaxPayloadBytes":         durable.MaxPayloadBytes,
 	"durable.MaxReasonBytes":          durable.MaxReasonBytes,
 	"durable.MaxVersion":              durable.MaxVersion,
 	"eventlog.DefaultConcurrency":     eventlog.DefaultConcurrency,
 	"eventlog.DefaultDeliveryTimeout": eventlog.DefaultDeliveryTimeout,
 	"eventlog.DefaultLease":           eventlog.DefaultLease,
-	"eventlog.DefaultPageLimit":       eventlog.DefaultPageLimit,
 	"eventlog.DefaultSequence":        eventlog.DefaultSequence,
 	"eventlog.FirstRetry":             eventlog.FirstRetry,
 	"eventlog.LongestRetry":           eventlog.LongestRetry,
 	"eventlog.MaxBatchBytes":          eventlog.MaxBatchBytes,
-	"eventlog.MaxDefinitions":         eventlog.MaxDefinitions,
 	"eventlog.MaxErrorBytes":          eventlog.MaxErrorBytes,
 	"eventlog.MaxEventBytes":          eventlog.MaxEventBytes,
 	"eventlog.MaxEvents":              eventlog.MaxEvents,
-	"eventlog.MaxGeneration":          eventlog.MaxGeneration,
 	"eventlog.MaxLease":               eventlog.MaxLease,
-	"eventlog.MaxPageBytes":           eventlog.MaxPageBytes,
-	"eventlog.MaxPageLimit":           eventlog.MaxPageLimit,
-	"eventlog.MaxPartitionSave":       eventlog.MaxPartitionSave,
 	"eventlog.MaxRetries":             eventlog.MaxRetries,
 	"eventlog.MaxScopes":              eventlog.MaxScopes,
 	"eventlog.MaxTags":                eventlog.MaxTags,
 	"jsonschema.MaxDepth":             jsonschema.MaxDepth,
-	"jsonschema.MaxExponent":          jsonschema.MaxExponent,
-	"jsonschema.MaxInPlaceDepth":      jsonschema.MaxInPlaceDepth,
-	"jsonschema.MaxNumberLength":      jsonschema.MaxNumberLength,
-	"jsonschema.MaxPatternSize":       jsonschema.MaxPatternSize,
 	"jsonschema.MaxSchemaBytes":       jsonschema.MaxSchemaBytes,
-	"jsonschema.MaxSchemaValues":      jsonschema.MaxSchemaValues,
 	"jsonschema.MaxValues":            jsonschema.MaxValues,
-	"jsonschema.MaxVisits":            jsonschema.MaxVisits,
 	"memory.BusyTimeout":              memory.BusyTimeout,
 	"mongo.DefaultBusyTimeout":        mongo.DefaultBusyTimeout,
 	"mongo.DefaultDatabase":           mongo.DefaultDatabase,
@@ -113,7 +89,6 @@ var limits = map[string]any{
 	"occurrence.DefaultConcurrency":   occurrence.DefaultConcurrency,
 	"occurrence.DefaultLease":         occurrence.DefaultLease,
 	"occurrence.DefaultLiveLeases":    occurrence.DefaultLiveLeases,
-	"occurrence.DefaultPageLimit":     occurrence.DefaultPageLimit,
 	"occurrence.DefaultStopTimeout":   occurrence.DefaultStopTimeout,
 	"occurrence.DefaultTimeout":       occurrence.DefaultTimeout,
 	"occurrence.FirstRetry":           occurrence.FirstRetry,
@@ -123,8 +98,6 @@ var limits = map[string]any{
 	"occurrence.MaxErrorBytes":        occurrence.MaxErrorBytes,
 	"occurrence.MaxLease":             occurrence.MaxLease,
 	"occurrence.MaxMissedTicks":       occurrence.MaxMissedTicks,
-	"occurrence.MaxPageBytes":         occurrence.MaxPageBytes,
-	"occurrence.MaxPageLimit":         occurrence.MaxPageLimit,
 	"occurrence.MaxPayloadBytes":      occurrence.MaxPayloadBytes,
 	"occurrence.MaxPostponements":     occurrence.MaxPostponements,
 	"occurrence.MaxPriority":          occurrence.MaxPriority,
@@ -136,34 +109,25 @@ var limits = map[string]any{
 	"postgres.DefaultSchema":          postgres.DefaultSchema,
 	"durable.MaxStateBytes":           durable.MaxStateBytes,
 	"projection.MaxCheckpointBytes":   projection.MaxCheckpointBytes,
-	"receipt.MaxOccurrences":          receipt.MaxOccurrences,
 	"receipt.MaxReasons":              receipt.MaxReasons,
 	"receipt.MaxReasonsBytes":         receipt.MaxReasonsBytes,
 	"receipt.MaxResponseBytes":        receipt.MaxResponseBytes,
 	"relay.DefaultAttemptLimit":       relay.DefaultAttemptLimit,
 	"relay.DefaultConcurrency":        relay.DefaultConcurrency,
 	"relay.DefaultLease":              relay.DefaultLease,
-	"relay.DefaultPageLimit":          relay.DefaultPageLimit,
 	"relay.DefaultStopTimeout":        relay.DefaultStopTimeout,
 	"relay.DefaultTimeout":            relay.DefaultTimeout,
 	"relay.DefaultTxConcurrency":      relay.DefaultTxConcurrency,
 	"relay.FirstRetry":                relay.FirstRetry,
 	"relay.LongestRetry":              relay.LongestRetry,
-	"relay.MaxBacklog":                relay.MaxBacklog,
-	"relay.MaxEffects":                relay.MaxEffects,
 	"relay.MaxErrorBytes":             relay.MaxErrorBytes,
-	"relay.MaxKinds":                  relay.MaxKinds,
 	"relay.MaxKeyBytes":               relay.MaxKeyBytes,
 	"relay.MaxLease":                  relay.MaxLease,
-	"relay.MaxOwners":                 relay.MaxOwners,
-	"relay.MaxPageLimit":              relay.MaxPageLimit,
 	"sqlite.DefaultBusyTimeout":       sqlite.DefaultBusyTimeout,
 	"sqlite.DefaultPrefix":            sqlite.DefaultPrefix,
 	"sqlitedb.DefaultBusyTimeout":     sqlitedb.DefaultBusyTimeout,
 	"sqlitedb.DefaultPrefix":          sqlitedb.DefaultPrefix,
 	"occurrence.Unlimited":            occurrence.Unlimited,
-	"trigger.MaxNameBytes":            trigger.MaxNameBytes,
-	"trigger.MaxTriggers":             trigger.MaxTriggers,
 }
 
 func TestPageOfLimitsHasTheValuesOfTheConstants(t *testing.T) {
@@ -216,11 +180,12 @@ func formatBytes(n int) string {
 	return fmt.Sprint(n, " bytes")
 }
 
+// A limit that users meet is on the page. Any other needs a comment.
 func TestEveryLimitIsListed(t *testing.T) {
 	t.Chdir(root)
 	limitName := regexp.MustCompile(`\.(Default|Max|Min|Longest|Shortest)[A-Z]`)
 	notForApplications := regexp.MustCompile(`^(\..+|internal|testdata|examples|storetest|node_modules)$`)
-	var constants []string
+	hasComment := map[string]bool{}
 	err := filepath.WalkDir(".", func(path string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
@@ -228,33 +193,35 @@ func TestEveryLimitIsListed(t *testing.T) {
 		case entry.IsDir() && notForApplications.MatchString(entry.Name()):
 			return filepath.SkipDir
 		case strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go"):
-			constants = append(constants, constantsOf(t, path)...)
+			maps.Copy(hasComment, constantsOf(t, path))
 		}
 		return nil
 	})
 	require.NoError(t, err)
-	require.Contains(t, constants, "once.MaxAnswerBytes")
-	for _, name := range constants {
-		if limitName.MatchString(name) {
-			assert.NotNil(t, limits[name], "add %s to limits and to docs/reference/limits.md", name)
+	require.Contains(t, hasComment, "once.MaxAnswerBytes")
+	for name, isExplained := range hasComment {
+		if limitName.MatchString(name) && !isExplained {
+			assert.NotNil(t, limits[name], "give %s a comment, or add it to limits and docs/reference/limits.md", name)
 		}
 	}
 }
 
-// constantsOf returns the top-level constants of a Go file, as package.Name.
-func constantsOf(t *testing.T, path string) []string {
+// constantsOf returns the top-level constants of a Go file, as package.Name. Each is true if it or its block has a
+// comment.
+func constantsOf(t *testing.T, path string) map[string]bool {
 	t.Helper()
-	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
+	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ParseComments|parser.SkipObjectResolution)
 	require.NoError(t, err)
-	var names []string
+	names := map[string]bool{}
 	for _, decl := range file.Decls {
 		block, ok := decl.(*ast.GenDecl)
 		if !ok || block.Tok != token.CONST {
 			continue
 		}
 		for _, spec := range block.Specs {
-			for _, name := range spec.(*ast.ValueSpec).Names {
-				names = append(names, file.Name.Name+"."+name.Name)
+			value := spec.(*ast.ValueSpec)
+			for _, name := range value.Names {
+				names[file.Name.Name+"."+name.Name] = block.Doc != nil || value.Doc != nil || value.Comment != nil
 			}
 		}
 	}

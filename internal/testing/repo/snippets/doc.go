@@ -1,5 +1,5 @@
 // Package snippets has tests that run the Go blocks of the documentation, in one file for each page.
-// Blocks that quote an Example or a program in examples/ are not here.
+// Blocks that quote an Example or a program in examples/ are not here. Pages also link to a few longer recipes here.
 //
 // The files recipe_*_test.go run the blocks that change money or state in internal/testing/harness/recipe.
 //

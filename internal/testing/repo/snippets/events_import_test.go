@@ -25,6 +25,10 @@ type oldEvent struct {
 
 type oldEventReader func(ctx context.Context, after string) ([]oldEvent, error)
 
+// importIntoLog appends the events of another event store to the log, in batches. Each batch gets a receipt with its
+// last old position, so a repetition goes on after the batches that are stored.
+//
+// Register the event types first, and set Subject on events with personal data.
 func importIntoLog(ctx context.Context, db receipt.Store, readOld oldEventReader) error {
 	ns := europe
 	errDone := errors.New("no more events")

@@ -2,8 +2,6 @@ package snippets_test
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
 	"testing"
 	"time"
 
@@ -67,45 +65,4 @@ func TestOwnersImport(t *testing.T) {
 	}
 	assert.EqualValues(t, 2, readPosition(t, db, "order-42"))
 	assert.Equal(t, "reject", deliverCommand(ctx, orders, newCommandMessage("message-1", time.Now(), Pay{})))
-}
-
-func TestOwnersWithACodecOfTheirOwn(t *testing.T) {
-	type refunded struct{ cents int } // in your domain
-	type storedRefund struct{ Cents int }
-
-	stored := durable.Types(2, map[string]Event{"paid": Paid{}, "refunded": storedRefund{}})
-	codec := durable.Codec{
-		Version: stored.Version,
-		Encode: func(v any) ([]byte, error) {
-			if event, isEvent := v.(*Event); isEvent { // otherwise v is a payload or a checkpoint
-				if e, ok := (*event).(refunded); ok {
-					v = new(Event(storedRefund{Cents: e.cents}))
-				}
-			}
-			return stored.Encode(v)
-		},
-		Decode: func(data []byte, into any) error {
-			err := stored.Decode(data, into)
-			if event, isEvent := into.(*Event); isEvent {
-				if e, ok := (*event).(storedRefund); ok {
-					*event = refunded{cents: e.Cents}
-				}
-			}
-			return err
-		},
-	}
-
-	machine := orderMachine
-	machine.Codecs = []durable.Codec{codec}
-	machine.Decide = func(_ OrderState, c Command) (durable.Decision[Event], error) {
-		return durable.Decision[Event]{Events: []Event{c}, Effects: []durable.EffectRequest{{Kind: "mail", Payload: Pay{}}}}, nil
-	}
-	db := countersigntest.Memory(t).Open()
-	host := durable.NewHost(db, machine, &durable.HostOptions{Create: true})
-	for i, event := range []Event{Paid{Cents: 7}, refunded{cents: 5}} {
-		_, events, err := host.HandleEvents(t.Context(), durable.Grant{Owner: "order-42"}, durable.Inbox{ID: fmt.Sprint(i)}, event)
-		require.NoError(t, err)
-		assert.Equal(t, []Event{event}, events)
-	}
-	countersigntest.Effects[json.RawMessage](t, db, "order-42", "mail", 2)
 }

@@ -11,18 +11,12 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/app"
-	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/sqlite"
 )
 
-var (
-	SendInvoice = occurrence.Define[string]("send-invoice", occurrence.JobOptions{})
-	orderLog    = eventlog.Log(countersign.Namespace{EventStore: "shop", Name: "orders"})
-)
+var SendInvoice = occurrence.Define[string]("send-invoice", occurrence.JobOptions{})
 
 // sendInvoice prints its order. The order "bad" fails, and the order "slow" returns only after a SIGTERM.
 func sendInvoice(ctx context.Context, order string, _ occurrence.Claimed) error {
@@ -84,19 +78,4 @@ func routeScheduler(mux *http.ServeMux, service *app.Service) {
 			w.WriteHeader(http.StatusInternalServerError)
 		}
 	})
-}
-
-func runWithObserver(ctx context.Context, db store.Backend, service *app.Service, sendMail eventlog.Handler) error {
-	options := eventlog.ObserverOptions{Name: "mails", Sequence: orderLog, DeliveryTimeout: 5 * time.Second}
-	observer, err := eventlog.NewObserver(db, sendMail, options)
-	if err != nil {
-		return err
-	}
-	catchingUp, cancel := context.WithTimeout(ctx, 20*time.Second) // the rest of the call is for RunDue
-	defer cancel()
-	err = observer.CatchUp(catchingUp)
-	if _, isHeld := errors.AsType[*eventlog.ObserverHeldError](err); isHeld || catchingUp.Err() != nil {
-		err = nil // an overlapping call does the work, or the next call goes on with it
-	}
-	return errors.Join(err, service.RunDue(ctx))
 }

@@ -69,7 +69,8 @@ func TestScheduledFunction(t *testing.T) {
 	lambda.Start(service.RunDue) // its context has the function's deadline
 }
 
-// TestQueueFunction is a process that an environment starts.
+// TestQueueFunction is a process that an environment starts. It handles the messages of SQS, and reports those that
+// must come again. That includes a message that can never be handled, so the queue needs a redrive policy.
 func TestQueueFunction(t *testing.T) {
 	opened, _ := processes.Open(t)
 	var db *store.Database
@@ -96,6 +97,10 @@ func TestQueueFunction(t *testing.T) {
 	})
 }
 
+// handle makes a repeated message harmless. placeOrder is your own code, which writes through tx.
+//
+// If a relay sends binary payloads, decode the body when the attribute Countersign-Encoding is "base64". The value
+// "empty" means that the payload has no bytes.
 func handle(ctx context.Context, db *store.Database, record events.SQSMessage) error {
 	sentAt, err := strconv.ParseInt(record.Attributes["SentTimestamp"], 10, 64)
 	if err != nil {
