@@ -34,6 +34,42 @@
 // A call to another system is not part of any transaction. What a gate can promise about it depends on whether that system
 // accepts idempotency keys, or can be asked about an earlier call.
 //
+// # Rejected messages
+//
+// A message without a key becomes a dead letter. If nobody would keep that letter, as with a source's DropRejected, the
+// message stays at the broker, and the consumer ends with an error. Kafka's source takes the position as the key
+// instead.
+//
+// If the queue has a dead-letter policy, its destination gets a copy. While that destination is missing, away or
+// forbidden, the message stays at the broker and comes again. The kind of a message that returns from there is not
+// compared with the stored one.
+//
+// SQS and Pub/Sub give a message a new id when it is sent back. So if the broker's id is the key, and the message may
+// have had its effect, a gate makes the copy itself, and puts the old key into the attribute Countersign-Id. If that
+// fails, your database keeps the letter. In these cases there is no such copy, and a redrive can repeat the effect:
+//
+//   - The process crashes, and the broker's policy takes the message before another delivery.
+//   - Your own code wraps the source's deliveries in another type.
+//   - The gate lacks sqs:GetQueueAttributes, or it may not send to the destination and you have set DropRejected.
+//
+// # Adding a look-up later
+//
+// Calls that were made under [ExternalWithoutLookup] had no idempotency key. If a later version of the contract has a
+// Lookup, the gate asks it about those calls with a made-up ProviderKey, which has the usual form but belongs to no
+// call. Evidence confirms the call, so a look-up by the order's number still finds it. An answer of Absent doesn't
+// count, and the call stays in doubt until an operator decides. Keep the Reviewer in the contract until those calls are
+// resolved.
+//
+// After any other change of the contract's Effect, the new Lookup also gets the open records of the old shape, such as
+// a handoff, which has no ProviderKey. Check the Effect in the record's Terms, and judge each record by its own shape.
+//
+// # A source of your own
+//
+// The optional interfaces [BufferedSource], [LimitedSource], [ReplaySource] and [EnvelopeDelivery] add batches,
+// delivery limits and replays. Let DecodeLetter find the key if the envelope has NeedsKey. During a database outage,
+// the consumer holds and extends the deliveries of a source without DeliveryLimit, in case its broker has a limit. If
+// you wrap a source, forward those methods, and pass on the context of Receive.
+//
 // # Names that you can skip
 //
 // [Delivery], [BufferedSource], [LimitedSource], [ReplaySource], [EnvelopeDelivery] and [Capacity] are for authors of sources.

@@ -15,4 +15,14 @@
 //
 // The package only connects the others, and each of them can be used without it. docs/tutorial.md builds a service, and
 // docs/reference/service.md has the details.
+//
+// # The time of a call of RunDue
+//
+// A call of 55 seconds begins work for 41 seconds, gives running work ten more, and keeps the last four for storing the
+// outcomes. In a short call, each of the last two periods shrinks to a quarter of the call.
+//
+// A long call ticks again only after a minute of work from outside, as [Service.RunDue] explains. Jobs with the same
+// cause as a scheduled one don't count as such work, so don't give WithCause one fixed text in both schedules and
+// requests. A flow that a request has started does count. If a schedule keeps signalling it, only a deadline ends the
+// call.
 package app

@@ -28,6 +28,23 @@
 // event source. With [NewTxObserver], the handler's rows and the cursor commit together.
 // [NewTxPageObserver] does the same for many events at once, and [WaitCaughtUp] says when a read model is complete.
 //
+// # Rebuilding a table under the same name
+//
+// Empty the table and call ReplayObserver in one transaction, and then call [WaitCaughtUp]. Quarantined partitions stay
+// quarantined after a replay, and still need a retry.
+//
+//   - On Postgres, run TRUNCATE first. Unlike DELETE, it waits for a handler that is writing to the table.
+//   - On MongoDB, call ReplayObserver first, and then DeleteMany. Otherwise each new event restarts the transaction,
+//     until it fails as busy.
+//   - On SQLite, use DELETE FROM.
+//
+// # The age of a failing partition
+//
+// Once a partition has kept failing under [Outage] for about nine minutes, it has the age of its first unhandled event,
+// by that event's Occurred. So an event that you date in the future raises the alarm that much later. If an operator's
+// retry fails too, the nine minutes begin again. A projection counts from the owner's first record that it has not
+// applied.
+//
 // # Names that you can skip
 //
 // An observer sends [ClaimObserver] and [SaveObserver] for you. These requests, the Check methods and package eventlog/rules are

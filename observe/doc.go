@@ -18,6 +18,11 @@
 // minute and 100 transactions old, or 10,000 transactions old. For a standby or a replication slot, it takes 100,000
 // transactions.
 //
+// # Failed flows
+//
+// Before the check FailedFlowsInARow raises the alarm, it looks for a flow that began among the failures and still
+// waits. It searches 1,000 waiting flows, and 1,000 jobs from the first failure's start on.
+//
 // # Log keys
 //
 // docs/reference/telemetry.md has the keys that many of the library's log lines share. These belong to single lines:

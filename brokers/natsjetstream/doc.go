@@ -20,6 +20,9 @@
 //     is two minutes by default. After a longer outage, the publisher looks for that id in the stream before it repeats
 //     a message. If it lacks the rights or can't find the message, a repetition can be stored too, and out of order.
 //     Consumers then recognise it by that header.
+//   - That search also misses if a lagging replica answers, if it has read 10,000 messages from when the message was
+//     due and the last 10,000, if the server's clock is over two seconds behind the database's, if the stream has
+//     deleted the message, or if Prepare gives it another subject or body than before.
 //   - A message is parked for an operator if no retry can help: its subject or a prepared header is invalid, or it is
 //     larger than the server or the stream allows. Everything else is retried, for example if no stream takes the
 //     subject yet.

@@ -11,6 +11,18 @@
 //	err := ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
 //
 // The guide is docs/guides/brokers.md. A source can also feed an [ack.Gate].
+//
+// # Sending dead letters back
+//
+// A shovel from the dead-letter queue to the consumer's queue is usually enough: see docs/run/dead-letters.md. In these
+// cases, let a tool of your own publish each letter to the queue through the default exchange, with all its properties:
+//
+//   - Several queues share the dead-letter queue. The header [HeaderQueue], or else the first entry of x-death, names
+//     the queue of each letter.
+//   - The broker has dead-lettered a letter again after a shovel. It has then forgotten the first route. Add the
+//     headers Countersign-Exchange and Countersign-Routing-Key with the sender's values, unless the letter has them.
+//   - The letter is older than the records that you keep. Check that it has had no effect, and give it the current time
+//     as its Timestamp.
 package rabbitmq
 
 // The headers of a message. A message also has the [relay.TraceHeaders].

@@ -39,6 +39,9 @@
 //     [OpenDB].
 //   - [Store.Tx] and [Store.TxSQL] work in a transaction that you began and will commit.
 //
+// On a handle from OpenDB, your statement returns the ErrBadConn of database/sql/driver if an earlier write of the
+// store has failed. Return that error, and the store retries or reports the cause.
+//
 // # Transactions
 //
 // A write to an owner or a sequence locks its row until the commit.

@@ -26,7 +26,12 @@ func rankEvent(ctx context.Context, tx *sqlite.Tx, e eventlog.Recorded) error {
 	return err
 }
 
-// addLogReader returns the transaction that the reader repeats.
+// addLogReader reads the log in its order, and commits the rows of each page together with a cursor. The table
+// log_cursor has one row, whose columns start at 0. It returns the transaction that the reader repeats, for tests.
+//
+// If you reset the cursor to rebuild your rows, restart a process, or the loop waits for the next event. You get an
+// *eventlog.IncarnationError if the namespace was dropped, and an *eventlog.AheadError if a restore has lost events
+// that you have seen.
 func addLogReader(
 	service *app.Service, db *sqlite.Store, updateRows func(context.Context, *sqlite.Tx, eventlog.Recorded) error,
 ) func(context.Context, *sqlite.Tx) error {

@@ -13,6 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// copyToLog appends an owner's new events to the event log. Call it with log.In(tx) and the events of HandleEvents.
+// Register the event type "order-changed" with the schema true, in a generation for each Version of the machine.
+// Readers get an event back with the codec's Decode.
 func copyToLog(ctx context.Context, log *eventlog.Client, owner string, events []Event) error {
 	for _, event := range events {
 		content, err := orderMachine.Codecs[0].Encode(&event) // {"type":"paid","data":{"Cents":1999}}
