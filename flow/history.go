@@ -94,6 +94,16 @@ func (f *Run) reasonToKeep(stored flowstore.Step) string {
 
 // takeName notes that the handler has used a name.
 func (f *Run) takeName(name string) error {
+	if err := f.checkName(name); err != nil {
+		return err
+	}
+	f.used[name] = false
+	f.recent = append(f.recent[max(len(f.recent)-mostNamed+1, 0):], name)
+	return nil
+}
+
+// checkName holds the flow unless its next step can have a name.
+func (f *Run) checkName(name string) error {
 	if err := valid.IdentityWithin("step's name", name, jobstep.MaxNameBytes); err != nil {
 		return f.holdForCode("it has a step named %.80q: %v", name, err)
 	}
@@ -103,8 +113,6 @@ func (f *Run) takeName(name string) error {
 	if _, isUsed := f.used[name]; isUsed {
 		return f.holdForCode("it has two steps named %.80q: in a loop, put the item's id into the name", name)
 	}
-	f.used[name] = false
-	f.recent = append(f.recent[max(len(f.recent)-mostNamed+1, 0):], name)
 	return nil
 }
 

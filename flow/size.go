@@ -49,18 +49,22 @@ func (f *Run) size() flowstore.Size {
 // spareSteps is how many steps beyond its limits a round can have of [Since]. That guards the Continue which frees a full round.
 const spareSteps = 100
 
+// entries returns how many entries of the round count against a new step.
+func (f *Run) entries() int {
+	if f.round.IsLater() {
+		return f.count
+	}
+	return f.count + f.head.Signals
+}
+
 // checkRoom holds the flow if its round has no room for a new step.
 func (s *step) checkRoom() error {
 	f := s.run
 	if s.Kind == flowstore.KindSince && f.count < flowstore.MaxEntries+spareSteps {
 		return nil
 	}
-	entries := f.count
-	if !f.round.IsLater() {
-		entries += f.head.Signals
-	}
 	const remedy = "let a long flow begin a new round with Continue"
-	switch size := f.sizeOf(entries, f.tally.outcomeBytes); {
+	switch size := f.sizeOf(f.entries(), f.tally.outcomeBytes); {
 	case size.HasMaxEntries():
 		return f.holdForCode("%s would be one too many: a flow has at most %d steps, signals and children in a round; %s", s, flowstore.MaxEntries, remedy)
 	case size.HasMaxBytes():

@@ -20,6 +20,9 @@ type Status[T any] struct{}
 func NewStatus[T any]() Status[T] { return Status[T]{} }
 
 // Set changes the status. It is stored with the flow's next write, and a replay never moves it back.
+//
+// A value that is set inside a running step can't be read until that step ends. To show the progress of long work,
+// split it into steps and call Set between them, or write the progress to a row of your own from inside the step.
 func (Status[T]) Set(f *Run, value T) { f.setStatus(&value) }
 
 func (f *Run) setStatus(value any) {

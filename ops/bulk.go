@@ -20,7 +20,8 @@ type Outcome struct {
 	// Refused are the records that don't offer the action, or for which the store has refused it. Their Error says why.
 	Refused []Item `json:"refused,omitempty"`
 
-	// Risked are the flows among Done that [Retry] or [Run] has tried again in spite of their [Item].OldStep. Their Note says so.
+	// Risked are the flows among Done that [Retry] or [Run] has tried again in spite of their [Item].OldStep
+	// or OldDescendants. Their Note says so.
 	Risked []Item `json:"risked,omitempty"`
 }
 
@@ -30,7 +31,7 @@ type Outcome struct {
 // The items are the preview: take them from [List] or [Search], and show them first. Each needs its Subject and its Seen. DoAll reads
 // each record again just before its turn, and leaves it alone if it has changed or does not offer the action. A job whose item has a Wait
 // has also changed if it now waits for another reason. DoAll touches no other record, and none twice, so it ends although retried records
-// fail again.
+// fail again. Only [Retry] reaches further, to the held flows that a flow waits for: see [Do].
 //
 // DoAll keeps the order of the items, and [List] has failed records in the order of their failures. To retry the
 // records of one key in that key's order, sort them first: see [Item].OrderKey.

@@ -47,6 +47,13 @@ func (f flowReader) ReadStatus(ctx context.Context, flow flowstore.Ref) (*flowst
 	return call(ctx, f.client, flow, wire.EncodeGetFlowStatus, client.Store.GetFlowStatus, wire.DecodeFlowStatus)
 }
 
+func (f flowReader) ReadState(ctx context.Context, flow flowstore.Ref) (flowstore.StateReport, error) {
+	if err := f.client.check(ctx, flow.Check()); err != nil {
+		return flowstore.StateReport{}, err
+	}
+	return call(ctx, f.client, flow, wire.EncodeGetFlowState, client.Store.GetFlowState, wire.DecodeFlowState)
+}
+
 func (f flowReader) ReadEnd(ctx context.Context, flow flowstore.Ref) (*flowstore.End, error) {
 	if err := f.client.check(ctx, flow.Check()); err != nil {
 		return nil, err

@@ -64,6 +64,7 @@ func TestCallsFindAJobWhoseRowWasJustCommitted(t *testing.T) {
 		"SignalFlow":       `{"flow": "review", "flowId": "42", "signal": "scored", "signalId": "1", "payload": 1}`,
 		"CancelFlow":       `{"flow": "review", "flowId": "42"}`,
 		"GetFlowStatus":    `{"flow": "review", "flowId": "42"}`,
+		"GetFlowState":     `{"flow": "review", "flowId": "42"}`,
 		"GetFlowResult":    `{"flow": "review", "flowId": "42"}`,
 	} {
 		t.Run(method, func(t *testing.T) {

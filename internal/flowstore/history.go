@@ -30,6 +30,9 @@ type Head struct {
 	Signals int `json:"signals,omitzero"` // that were sent in all rounds, also those that were taken
 	Retries int `json:"retries,omitzero"` // by operators: see [Step].Retries
 
+	// RetriedIn is the epoch of the last run during which an operator has retried the flow. That run may not know it.
+	RetriedIn uint64 `json:"retried_in,omitzero"`
+
 	// Cancel is a cancellation that was accepted. It is removed if an irreversible step succeeds after all.
 	Cancel *Cancellation `json:"cancel,omitzero"`
 	// IsIrreversible says that an irreversible step has succeeded. It excludes Undoing, and never becomes false again.
@@ -81,6 +84,8 @@ type Waiting struct {
 
 	HeldChild string `json:"held_child,omitzero"` // the key of the step of one of them that is held
 
+	EndsAtFailure bool `json:"ends_at_failure,omitzero"` // as that of its [Step]
+
 	// A First has 1 as Missing, unless it has only a time limit. Signal is the first of its signals.
 	IsFirst  bool      `json:"first,omitzero"`
 	Children int       `json:"children,omitzero"` // how many it waits for
@@ -92,7 +97,7 @@ func (w Waiting) MayAwait(signal string) bool {
 	return w.Signal == signal || w.IsFirst
 }
 
-// A State says how a flow has ended.
+// A State says how a flow has ended, or that it has not.
 type State string
 
 // The ends of a flow.
@@ -100,6 +105,12 @@ const (
 	Completed State = "completed"
 	Failed    State = "failed"
 	Cancelled State = "cancelled"
+)
+
+// The states of an unfinished flow, which are never stored: see flow.State.
+const (
+	Running State = "running"
+	Stuck   State = "stuck"
 )
 
 // An End is how a flow has ended. Unless it has completed, its outcome is a failure.
@@ -198,6 +209,10 @@ type Step struct {
 	// was throttled. A release that does not know the field drops it, so a throttle can then count one attempt sooner.
 	IsPolling bool `json:"polling,omitzero"`
 
+	// EndsAtFailure says that a Wait is that of an All. The first failure of one of its children becomes its outcome.
+	EndsAtFailure bool `json:"ends_at_failure,omitzero"`
+	// LookUpLag is that of a Call, as of its last attempt. It tells readers how long its doubt can last by itself.
+	LookUpLag time.Duration `json:"lag,omitzero"`
 	// InputSum is a short hash of the input of a child.
 	InputSum string `json:"input,omitzero"`
 	// IsContended says that a Tx has not got through. Its next attempts lock the flow first, so that signals can't overtake them.
@@ -230,6 +245,9 @@ type Child struct {
 
 // HasSucceeded reports whether the step has a result.
 func (s Step) HasSucceeded() bool { return s.Outcome != nil && s.Outcome.Failure == nil }
+
+// HasFailed reports whether the step has a final error.
+func (s Step) HasFailed() bool { return s.Outcome != nil && s.Outcome.Failure != nil }
 
 // AllAttempts returns how many attempts have failed, also before an operator's retries. If isExact is false, there can be more.
 func (s Step) AllAttempts() (n int, isExact bool) {

@@ -19,6 +19,15 @@ type Reader interface {
 
 	// ReadEnd returns how a flow has ended, or nil if it has not.
 	ReadEnd(ctx context.Context, flow Ref) (*End, error)
+
+	// ReadState returns the state of a flow: see flow.Ref.Read.
+	ReadState(ctx context.Context, flow Ref) (StateReport, error)
+}
+
+// A StateReport is the state of a flow. Reason is empty if it is running or has completed.
+type StateReport struct {
+	State  State
+	Reason string
 }
 
 // A Remote gives the client of a server that embeds it a [Reader], and no exported method. The client has no port, so

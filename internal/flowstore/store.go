@@ -52,6 +52,13 @@ type Store interface {
 	// GiveOutcome ends an open step or undo for an operator, and wakes the flow.
 	GiveOutcome(ctx context.Context, req GiveOutcome) error
 
+	// FindHeld returns the job ids of the held flows among a flow and those that it waits for, at any depth. A parent
+	// comes before its children. A flow counts as held while a worker replays it, until that run stores a step.
+	FindHeld(ctx context.Context, flow Ref) ([]string, error)
+
+	// LogRetry adds to the audit log that an operator has retried the flows that a flow waits for.
+	LogRetry(ctx context.Context, flow Ref, operator, reason string) error
+
 	// Dismiss takes a flow off the list of those with unread signals. If it has ended, its history keeps them. Otherwise
 	// its overlooked signals are deleted.
 	Dismiss(ctx context.Context, req Dismiss) error
@@ -165,7 +172,7 @@ type Start struct {
 // A Release ends a run. At most one of End, Continue, IsHeld, Delay, IsSleep, IsFirst, Signal and Children is set, but Signal can go
 // with IsHeld, and Signal and Children with IsFirst. With none, the flow is due at once.
 //
-// The flow is also due at once if the run has missed something: a cancellation, a signal, or the end of a child.
+// The flow is also due at once if the run has missed something: a cancellation, a signal, the end of a child, or a retry.
 type Release struct {
 	// These say what the run has seen.
 	SawCancel bool

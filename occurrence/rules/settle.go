@@ -226,7 +226,15 @@ func DecideWake(i Item, now time.Time) (Decision, error) {
 
 // DecideRetry decides about an operator's request to try a quarantined occurrence or a held flow again.
 func DecideRetry(i Item, r occurrence.RetryQuarantined, now time.Time) (Decision, error) {
-	isHeldFlow := jobstep.IsFlow(i.Trigger) && i.State == occurrence.Waiting && !i.HeldSince.IsZero()
+	isHeldFlow := jobstep.IsFlow(i.Trigger) && !i.HeldSince.IsZero()
+	if isHeldFlow && i.State == occurrence.InProgress { // a worker is replaying it, and keeps its lease
+		i.UncountedAttempts = max(i.UncountedAttempts, i.Attempt-1)
+		i.FailingSince = time.Time{}
+		i.HeldSince = time.Time{}
+		i.RetriedBy = occurrence.Act{Operator: r.Operator, Reason: r.Reason, At: now}
+		return written(i)
+	}
+	isHeldFlow = isHeldFlow && i.State == occurrence.Waiting
 	if i.State != occurrence.Quarantined && !isHeldFlow {
 		return Decision{Item: i}, &occurrence.NotQuarantinedError{ID: i.ID, State: i.State}
 	}

@@ -78,7 +78,7 @@ var commands = []command{
 		},
 	},
 	{
-		name: "retry", args: "SUBJECT... | JOB-KIND", about: "Retry quarantined jobs, held flows, parked outbox messages or partitions. For a message of a gate that has used up its attempts, it reopens the record.", example: `-reason "the mail server is back" send-invoice`,
+		name: "retry", args: "SUBJECT... | JOB-KIND", about: "Retry quarantined jobs, held flows, parked outbox messages or partitions. A flow can be named by your own id, and its retry also reaches the held flows that it waits for. For a message of a gate that has used up its attempts, it reopens the record.", example: `-reason "the mail server is back" send-invoice`,
 		access: Write, own: (*call).isRecord, min: 1, most: anyNumber, run: act(ops.Retry), flags: selecting,
 	},
 	{

@@ -241,3 +241,26 @@ func TestShowSaysWhenTheAlarmOfADeadLetterEnds(t *testing.T) {
 	assert.NotContains(t, w.run(0, "show "+keyed), "its alarm ends")
 	w.run(0, "replay -reason fixed "+keyed)
 }
+
+func TestRetryTakesTheOwnIDOfAFlowAndReachesItsChildren(t *testing.T) {
+	w := newWorkshop(t)
+	pack := flow.Define[string, int]("pack", flow.Options{Attempts: 1})
+	pack.Handle(w.worker, func(f *flow.Run, _ string) (int, error) { return flow.Step(f, "box", w.callOtherSystem) })
+	w.startFlow(10, func(f *flow.Run) (int, error) {
+		boxes, err := flow.All(f, "parcels", pack, []string{"a", "b"}, strings.ToUpper)
+		return len(boxes), err
+	})
+	w.pass(25 * time.Hour)
+	w.isBack = true
+	assert.Contains(t, w.run(0, "show order-1"), "to retry the held flows that it waits for")
+	rehearsed := w.run(0, "retry -dry-run -reason fixed order-1")
+	assert.Contains(t, rehearsed, "would be retried (2 held flows in all)")
+	assert.Equal(t, 2, strings.Count(rehearsed, "may have forgotten its key"))
+	assert.Contains(t, w.run(0, "retry -reason fixed order-1"), "is now retried (2 held flows in all)")
+	w.pass(0)
+	assert.Contains(t, w.run(0, "show order-1"), "completed")
+
+	_, err := pack.Start(t.Context(), w.db, "", &occurrence.RecordOptions{ID: "order-1"})
+	require.NoError(t, err)
+	assert.Contains(t, w.run(2, "retry -reason fixed order-1"), "name the record by its subject")
+}

@@ -227,3 +227,29 @@ func TestUnreadSignalsOfFailedFlowsAreDismissedInBulk(t *testing.T) {
 	preview := d.ann.get("?page=list&kind=job&state=failed").click("Dismiss all")
 	assert.Contains(t, preview.submit("reason", "refunded").text(), "Dismissed 1")
 }
+
+func TestPageOfAParentRetriesItsHeldChildren(t *testing.T) {
+	d := newDesk(t)
+	batch := flow.Define[string, int]("batch", flow.Options{})
+	worker := occurrence.NewWorker(d.db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
+	batch.Handle(worker, func(f *flow.Run, _ string) (int, error) {
+		transfers, err := flow.All(f, "payouts", payout, []int{1, 2}, func(int) string { return "held" })
+		return len(transfers), err
+	})
+	ref, err := batch.Start(t.Context(), d.db, "", &occurrence.RecordOptions{ID: "march"})
+	require.NoError(t, err)
+	_, err = worker.RunDue(t.Context())
+	require.NoError(t, err)
+	d.pass(0)
+	d.pass(25 * time.Hour)
+
+	link := "?page=story&subject=job/" + occurrence.ID(countersign.DefaultScope(), batch.Trigger(), "march")
+	form := d.ann.get(link).click("Retry")
+	assert.Contains(t, form.text(), "This retries 2 held flows that it waits for")
+	assert.Contains(t, form.text(), "2 flows with a step that was first sent more than 24 hours ago")
+	done := form.submit("reason", "fixed")
+	assert.Contains(t, done.text(), "fixed (2 held flows that it waits for)")
+	state, _, err := ref.Read(t.Context(), d.db)
+	require.NoError(t, err)
+	assert.Equal(t, flow.Running, state)
+}

@@ -14,7 +14,9 @@ import (
 func TriesAgain(a model.Action) bool { return a == model.Retry || a == model.Run }
 
 // RisksOldStep reports whether an action tries a step again whose key may be forgotten.
-func RisksOldStep(i model.Item, a model.Action) bool { return i.OldStep.Name != "" && TriesAgain(a) }
+func RisksOldStep(i model.Item, a model.Action) bool {
+	return (i.OldStep.Name != "" && TriesAgain(a)) || (len(i.OldDescendants) > 0 && a == model.Retry)
+}
 
 // IsUnfinishedFlow relies on the one action that each such flow offers.
 func IsUnfinishedFlow(i model.Item) bool { return slices.Contains(i.Actions, model.Abort) }

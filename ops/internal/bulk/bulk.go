@@ -45,8 +45,17 @@ func Run(ctx context.Context, s record.Store, d model.Decision, items []model.It
 	if err != nil {
 		return err
 	}
+	isRetried := map[countersign.Subject]bool{}
 	for _, seen := range items {
-		item, err := doOne(ctx, v, d, seen)
+		item := seen
+		var err error
+		if !isRetried[seen.Subject] { // together with a flow that waits for it
+			item, err = doOne(ctx, v, d, seen)
+		}
+		for _, id := range v.Retried {
+			isRetried[record.JobSubject(id)] = true
+		}
+		v.Retried = nil
 		switch {
 		case err == nil && actionrule.RisksOldStep(item, d.Action):
 			report(Risked, item)
@@ -78,6 +87,9 @@ func doOne(ctx context.Context, v *record.View, d model.Decision, seen model.Ite
 		return seen, err
 	}
 	now, err := readAgain(ctx, v, d.Action, seen)
+	if err == nil && d.Action == model.Retry {
+		err = v.AddHeldDescendants(ctx, &now)
+	}
 	switch {
 	case err != nil:
 		return seen, err

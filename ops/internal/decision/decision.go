@@ -118,6 +118,9 @@ func do(ctx context.Context, v *record.View, d model.Decision, after func(contex
 	}
 	body := func(ctx context.Context, v *record.View) error {
 		err := carryOut(ctx, v, d, names)
+		if err != nil && record.KindOf(d.Subject) == countersign.JobSubject {
+			err = explainEndedFlow(ctx, v, names[0], err)
+		}
 		isDuplicate = errors.Is(err, errDuplicate)
 		if isDuplicate {
 			err = nil
@@ -158,6 +161,7 @@ func readAfter(ctx context.Context, v *record.View, d model.Decision) model.Item
 	if d.Action == model.Replay && inspect.IsNewJob(d.Subject) { // its letter is gone
 		item.State = record.StateRecorded
 	}
+	describeRetry(ctx, v, &item)
 	if d.Action == model.Erase { // a job's own state does not say so
 		item.State = record.StateErased
 		item.Error = ""

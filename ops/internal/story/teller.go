@@ -67,6 +67,9 @@ func (t *teller) readStory(ctx context.Context, subject countersign.Subject) (mo
 	if err := t.openJobs(ctx, &allowance{}); err != nil {
 		return model.Story{}, err
 	}
+	if err := t.AddHeldDescendants(ctx, &t.story.Items[0]); err != nil {
+		return model.Story{}, err
+	}
 	if err := t.addErrorTexts(ctx); err != nil {
 		return model.Story{}, err
 	}

@@ -169,6 +169,7 @@ func TestOnlyATokensFileGivesTheRightsForFlows(t *testing.T) {
 		"SignalFlow":    `{` + flow + `, "signal": "paid", "signalId": "1", "payload": {}}`,
 		"CancelFlow":    `{` + flow + `}`,
 		"GetFlowStatus": `{` + flow + `}`,
+		"GetFlowState":  `{` + flow + `}`,
 		"GetFlowResult": `{` + flow + `}`,
 	} {
 		assert.Equal(t, http.StatusNotFound, withFile.as(otherToken).status(t, call, request), call)

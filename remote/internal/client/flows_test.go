@@ -150,12 +150,17 @@ func TestAnswerOfAProxySaysNothingAboutAFlow(t *testing.T) {
 	for _, proxy := range []middleware{fail(http.StatusBadGateway), empty} {
 		inWorld(t, func(t *testing.T, w *world) {
 			ref := w.startTally()
-			for _, call := range []string{"SignalFlow", "CancelFlow", "GetFlowStatus", "GetFlowResult"} {
+			state, _, err := ref.Read(t.Context(), w.client)
+			require.NoError(t, err)
+			assert.EqualValues(t, "running", state)
+			for _, call := range []string{"SignalFlow", "CancelFlow", "GetFlowStatus", "GetFlowState", "GetFlowResult"} {
 				w.server.intercept(call, proxy)
 			}
 			assert.ErrorIs(t, added.Send(t.Context(), w.client, ref, 1), countersign.ErrUnknownOutcome)
 			assert.ErrorIs(t, ref.Cancel(t.Context(), w.client, ""), countersign.ErrUnknownOutcome)
-			_, err := sumSoFar.Read(t.Context(), w.client, ref)
+			_, err = sumSoFar.Read(t.Context(), w.client, ref)
+			assert.ErrorIs(t, err, countersign.ErrRetryable)
+			_, _, err = ref.Read(t.Context(), w.client)
 			assert.ErrorIs(t, err, countersign.ErrRetryable)
 			_, err = ref.Wait(t.Context(), w.client)
 			assert.ErrorIs(t, err, countersign.ErrRetryable)

@@ -49,6 +49,7 @@ var methods = map[string]method{
 	"SignalFlow":    {flows, ordinary, anyOf(SignalFlows), unary(withNewJobs((*call).signalFlow))},
 	"CancelFlow":    {flows, ordinary, anyOf(CancelFlows), unary(withNewJobs((*call).cancelFlow))},
 	"GetFlowStatus": {flows, reads, anyOf(ReadFlows), unary(withNewJobs((*call).getFlowStatus))},
+	"GetFlowState":  {flows, reads, anyOf(ReadFlows), unary(withNewJobs((*call).getFlowState))},
 	"GetFlowResult": {flows, observes, anyOf(ReadFlows), unary(withNewJobs((*call).getFlowResult))},
 
 	"RegisterEventTypes": {events, ordinary, anyOf(Register), unary((*call).registerEventTypes)},

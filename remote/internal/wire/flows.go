@@ -109,6 +109,29 @@ func DecodeFlowStatus(m *pb.FlowStatus) (*flowstore.Status, error) {
 	return decodedResult(&d, status)
 }
 
+// EncodeGetFlowState checks and encodes the request.
+func EncodeGetFlowState(flow flowstore.Ref) (*pb.GetFlowStateRequest, error) {
+	if err := flow.Check(); err != nil {
+		return nil, err
+	}
+	return &pb.GetFlowStateRequest{Scope: EncodeScope(flow.Scope), Flow: flow.Name, FlowId: flow.ID}, nil
+}
+
+// DecodeGetFlowState decodes the request.
+func DecodeGetFlowState(m *pb.GetFlowStateRequest) flowstore.Ref { return decodeFlow(m) }
+
+// EncodeFlowState encodes the result of GetFlowState.
+func EncodeFlowState(report flowstore.StateReport) *pb.FlowState {
+	return &pb.FlowState{State: string(report.State), Reason: report.Reason}
+}
+
+// DecodeFlowState decodes the result of GetFlowState.
+func DecodeFlowState(m *pb.FlowState) (flowstore.StateReport, error) {
+	var d decoder
+	report := flowstore.StateReport{State: flowstore.State(d.required("state", m.GetState())), Reason: m.GetReason()}
+	return decodedResult(&d, report)
+}
+
 // EncodeGetFlowResult encodes the request for a flow that has passed its check.
 func EncodeGetFlowResult(flow flowstore.Ref, wait time.Duration) *pb.GetFlowResultRequest {
 	return &pb.GetFlowResultRequest{Scope: EncodeScope(flow.Scope), Flow: flow.Name, FlowId: flow.ID, Wait: EncodeDuration(wait)}

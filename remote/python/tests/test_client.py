@@ -208,6 +208,10 @@ def test_flows(server: Server, kind: str) -> None:
     with pytest.raises(countersign.RefusedError) as refusal:
         server.client.cancel_flow(kind, started.idempotency_id, tenant="eu")
     assert refusal.value.type == "unknown_flow"
+    assert server.client.read_flow(kind, started.id) == countersign.FlowState(state="running", reason="")
+    server.client.cancel_flow(kind, started.id, reason="withdrawn")
+    cancelled = server.client.read_flow(kind, started.id)
+    assert (cancelled.state, cancelled.reason) == ("cancelled", "flow: the flow was cancelled: withdrawn")
 
 
 def test_the_async_client_can_be_cancelled(server: Server, kind: str) -> None:

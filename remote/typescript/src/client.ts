@@ -6,7 +6,7 @@ import { CountersignError, FlowError, isCancelledAlready, isStray, isTransient, 
 import { kindOfFlow } from "./new-job.js";
 import { decodePayload, encodePayload } from "./payload.js";
 import { encodeBatches, encodeJob, PartlyRecordedError, randomId, type Recorded, type RecordedJobOptions, recordRules } from "./record.js";
-import { decodeStatus, type JobStatus } from "./status.js";
+import { decodeStatus, type FlowState, type JobStatus } from "./status.js";
 import { backoffMs, now, sleep, toDuration } from "./time.js";
 
 export interface ClientOptions extends ConnectionOptions {
@@ -126,6 +126,13 @@ export class Client {
   async cancelFlow(flow: string, flowId: string, options: CallOptions & { reason?: string | undefined } = {}): Promise<void> {
     checkOptions(options, { ...callRules, reason: text });
     await this.#repeat("cancelFlow", { ...this.#flow(flow, flowId, options), reason: options.reason ?? "" }, options);
+  }
+
+  /** Returns whether a flow is running, is stuck or has ended, without waiting. */
+  async readFlow(flow: string, flowId: string, options: CallOptions = {}): Promise<FlowState> {
+    checkOptions(options, callRules);
+    const { state, reason } = await this.#repeat("getFlowState", this.#flow(flow, flowId, options), options);
+    return { state: state as FlowState["state"], reason };
   }
 
   /** Waits until a flow has ended, and returns its result. If it has failed or was cancelled, the error is a {@link FlowError}. */

@@ -5,5 +5,5 @@ export { Discard, Never, NotYet, Snooze, Throttled, UNLIMITED } from "./job.js";
 export type { Logger } from "./log.js";
 export { NewJob, PartlyRecordedError, type Recorded } from "./record.js";
 export { insertFlow, insertJob, type InsertOptions, type SqlConnection } from "./sql.js";
-export type { JobState, JobStatus } from "./status.js";
+export type { FlowState, JobState, JobStatus } from "./status.js";
 export { Worker, type WorkerOptions } from "./worker.js";

@@ -44,3 +44,11 @@ export function decodeStatus(job: Occurrence): JobStatus {
 }
 
 const toDate = (time: Timestamp | undefined) => time && timestampDate(time);
+
+/** Whether a flow has ended, and whether it needs an operator. */
+export interface FlowState {
+  /** A stuck flow is held, has a call in doubt that waits for an operator, or waits for such a flow. It can still go on. */
+  state: "running" | "stuck" | "completed" | "failed" | "cancelled";
+  /** Why it is stuck, has failed or was cancelled. It can quote your errors, so it is not for customers. */
+  reason: string;
+}

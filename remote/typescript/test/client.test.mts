@@ -71,7 +71,9 @@ describe("a client", { concurrency: true }, () => {
     assert.deepEqual(await client.signalFlow("review", id, "scored", 3, { id: "s" }), { alreadySent: false });
     assert.deepEqual(await client.signalFlow("review", id, "scored", 3, { id: "s" }), { alreadySent: true });
     await assert.rejects(client.waitForFlow("review", id, { signal: AbortSignal.timeout(50) }), { name: "TimeoutError" });
+    assert.deepEqual(await client.readFlow("review", id), { state: "running", reason: "" });
     await client.cancelFlow("review", id, { reason: "withdrawn" });
+    assert.deepEqual(await client.readFlow("review", id), { state: "cancelled", reason: "flow: the flow was cancelled: withdrawn" });
     await assert.rejects(client.waitForFlow("review", "other"), { name: "RefusedError", type: "unknown_flow" });
   });
 

@@ -39,7 +39,7 @@ var exceptions = map[string]string{
 	"each trial begins with it, and pods run it only once after an upgrade":      "EnsureID AdvanceBackfill FinishBackfill RepeatBackfill",
 	"only Postgres and SQLite have the table new_jobs, which is filled with SQL": "TakeNewJobs DeleteNewJobs ReplayNewJob",
 	"it deletes leftovers, for which no request waits":                           "DeleteProvisional SweepLetters SweepFailures DeletePreviousRound",
-	"it is an operator's rare repair of one record":                              "GiveOutcome Dismiss LowerPruneMarks",
+	"it is an operator's rare repair of one record":                              "GiveOutcome LogRetry Dismiss LowerPruneMarks",
 	"it locks the rows of a job kind, as ConfigureTrigger does":                  "BeginKindPause EndKindPause",
 	"it gives back the lease that Prune has taken":                               "ReleasePasses",
 	"it locks the rows of a named limit, as ConfigureLimitKey does":              "ChangeNamedLimit EraseLimitKeys PauseLimit",

@@ -37,7 +37,7 @@ var replayPart = part{
 			replayOf("3,000 signals, taken by `Await`", "await"),
 			replayOf("3,000 signals, taken by `First` of two signals and a timeout", "first"),
 			replayOf("3,000 signals with distinct names, taken by `AwaitOnly`", "names"),
-			replayOf("3,000 children and one `WaitAll`", "children"),
+			replayOf("3,000 children and one `WaitEach`", "children"),
 		},
 	}},
 }

@@ -223,7 +223,7 @@ type ReadCapabilitiesResponse struct {
 	// - "limits": named limits, with the fields limit_key, limits, has_begun and throttles.
 	// - "limit-configuration": ConfigureLimitKey.
 	// - "schedules": SetSchedule and RemoveSchedule.
-	// - "flows": SignalFlow, CancelFlow, GetFlowStatus and GetFlowResult.
+	// - "flows": SignalFlow, CancelFlow, GetFlowStatus, GetFlowState and GetFlowResult.
 	Capabilities []string `protobuf:"bytes,1,rep,name=capabilities,proto3" json:"capabilities,omitempty"`
 	// The caller's name, as the server has authenticated it.
 	Caller string `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
@@ -4408,6 +4408,122 @@ func (x *FlowStatus) GetStatus() string {
 	return ""
 }
 
+type GetFlowStateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Scope *Scope                 `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
+	// As in SignalFlowRequest.
+	Flow          string `protobuf:"bytes,2,opt,name=flow,proto3" json:"flow,omitempty"`
+	FlowId        string `protobuf:"bytes,3,opt,name=flow_id,json=flowId,proto3" json:"flow_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetFlowStateRequest) Reset() {
+	*x = GetFlowStateRequest{}
+	mi := &file_countersign_v1_store_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetFlowStateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetFlowStateRequest) ProtoMessage() {}
+
+func (x *GetFlowStateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetFlowStateRequest.ProtoReflect.Descriptor instead.
+func (*GetFlowStateRequest) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *GetFlowStateRequest) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *GetFlowStateRequest) GetFlow() string {
+	if x != nil {
+		return x.Flow
+	}
+	return ""
+}
+
+func (x *GetFlowStateRequest) GetFlowId() string {
+	if x != nil {
+		return x.FlowId
+	}
+	return ""
+}
+
+type FlowState struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "running", "stuck", "completed", "failed" or "cancelled". A flow is stuck if it is held, has a call in
+	// doubt that waits for an operator, or waits for such a flow at any depth. It can still go on.
+	State string `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
+	// Why it is stuck, has failed or was cancelled. It can quote your errors, so it is not for customers.
+	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FlowState) Reset() {
+	*x = FlowState{}
+	mi := &file_countersign_v1_store_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FlowState) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FlowState) ProtoMessage() {}
+
+func (x *FlowState) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FlowState.ProtoReflect.Descriptor instead.
+func (*FlowState) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *FlowState) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *FlowState) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 type GetFlowResultRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Scope *Scope                 `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
@@ -4423,7 +4539,7 @@ type GetFlowResultRequest struct {
 
 func (x *GetFlowResultRequest) Reset() {
 	*x = GetFlowResultRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[57]
+	mi := &file_countersign_v1_store_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4435,7 +4551,7 @@ func (x *GetFlowResultRequest) String() string {
 func (*GetFlowResultRequest) ProtoMessage() {}
 
 func (x *GetFlowResultRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[57]
+	mi := &file_countersign_v1_store_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4448,7 +4564,7 @@ func (x *GetFlowResultRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowResultRequest.ProtoReflect.Descriptor instead.
 func (*GetFlowResultRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{57}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GetFlowResultRequest) GetScope() *Scope {
@@ -4496,7 +4612,7 @@ type FlowResult struct {
 
 func (x *FlowResult) Reset() {
 	*x = FlowResult{}
-	mi := &file_countersign_v1_store_proto_msgTypes[58]
+	mi := &file_countersign_v1_store_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4508,7 +4624,7 @@ func (x *FlowResult) String() string {
 func (*FlowResult) ProtoMessage() {}
 
 func (x *FlowResult) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[58]
+	mi := &file_countersign_v1_store_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4521,7 +4637,7 @@ func (x *FlowResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlowResult.ProtoReflect.Descriptor instead.
 func (*FlowResult) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{58}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *FlowResult) GetState() string {
@@ -4566,7 +4682,7 @@ type EventType struct {
 
 func (x *EventType) Reset() {
 	*x = EventType{}
-	mi := &file_countersign_v1_store_proto_msgTypes[59]
+	mi := &file_countersign_v1_store_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4578,7 +4694,7 @@ func (x *EventType) String() string {
 func (*EventType) ProtoMessage() {}
 
 func (x *EventType) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[59]
+	mi := &file_countersign_v1_store_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4591,7 +4707,7 @@ func (x *EventType) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventType.ProtoReflect.Descriptor instead.
 func (*EventType) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{59}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *EventType) GetId() string {
@@ -4627,7 +4743,7 @@ type RegisterEventTypesRequest struct {
 
 func (x *RegisterEventTypesRequest) Reset() {
 	*x = RegisterEventTypesRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[60]
+	mi := &file_countersign_v1_store_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4639,7 +4755,7 @@ func (x *RegisterEventTypesRequest) String() string {
 func (*RegisterEventTypesRequest) ProtoMessage() {}
 
 func (x *RegisterEventTypesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[60]
+	mi := &file_countersign_v1_store_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4652,7 +4768,7 @@ func (x *RegisterEventTypesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterEventTypesRequest.ProtoReflect.Descriptor instead.
 func (*RegisterEventTypesRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RegisterEventTypesRequest) GetEventStore() string {
@@ -4681,7 +4797,7 @@ type RegisterEventTypesResponse struct {
 
 func (x *RegisterEventTypesResponse) Reset() {
 	*x = RegisterEventTypesResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[61]
+	mi := &file_countersign_v1_store_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4693,7 +4809,7 @@ func (x *RegisterEventTypesResponse) String() string {
 func (*RegisterEventTypesResponse) ProtoMessage() {}
 
 func (x *RegisterEventTypesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[61]
+	mi := &file_countersign_v1_store_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4706,7 +4822,7 @@ func (x *RegisterEventTypesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterEventTypesResponse.ProtoReflect.Descriptor instead.
 func (*RegisterEventTypesResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{61}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RegisterEventTypesResponse) GetRevision() uint64 {
@@ -4752,7 +4868,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_countersign_v1_store_proto_msgTypes[62]
+	mi := &file_countersign_v1_store_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4764,7 +4880,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[62]
+	mi := &file_countersign_v1_store_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4777,7 +4893,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{62}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Event) GetType() string {
@@ -4882,7 +4998,7 @@ type Tag struct {
 
 func (x *Tag) Reset() {
 	*x = Tag{}
-	mi := &file_countersign_v1_store_proto_msgTypes[63]
+	mi := &file_countersign_v1_store_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4894,7 +5010,7 @@ func (x *Tag) String() string {
 func (*Tag) ProtoMessage() {}
 
 func (x *Tag) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[63]
+	mi := &file_countersign_v1_store_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4907,7 +5023,7 @@ func (x *Tag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tag.ProtoReflect.Descriptor instead.
 func (*Tag) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Tag) GetName() string {
@@ -4951,7 +5067,7 @@ type ConcurrencyScope struct {
 
 func (x *ConcurrencyScope) Reset() {
 	*x = ConcurrencyScope{}
-	mi := &file_countersign_v1_store_proto_msgTypes[64]
+	mi := &file_countersign_v1_store_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4963,7 +5079,7 @@ func (x *ConcurrencyScope) String() string {
 func (*ConcurrencyScope) ProtoMessage() {}
 
 func (x *ConcurrencyScope) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[64]
+	mi := &file_countersign_v1_store_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4976,7 +5092,7 @@ func (x *ConcurrencyScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConcurrencyScope.ProtoReflect.Descriptor instead.
 func (*ConcurrencyScope) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{64}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ConcurrencyScope) GetLabel() string {
@@ -5090,7 +5206,7 @@ type AppendEventsRequest struct {
 
 func (x *AppendEventsRequest) Reset() {
 	*x = AppendEventsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[65]
+	mi := &file_countersign_v1_store_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5102,7 +5218,7 @@ func (x *AppendEventsRequest) String() string {
 func (*AppendEventsRequest) ProtoMessage() {}
 
 func (x *AppendEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[65]
+	mi := &file_countersign_v1_store_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5115,7 +5231,7 @@ func (x *AppendEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendEventsRequest.ProtoReflect.Descriptor instead.
 func (*AppendEventsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{65}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *AppendEventsRequest) GetNamespace() *Namespace {
@@ -5179,7 +5295,7 @@ type EffectReceipt struct {
 
 func (x *EffectReceipt) Reset() {
 	*x = EffectReceipt{}
-	mi := &file_countersign_v1_store_proto_msgTypes[66]
+	mi := &file_countersign_v1_store_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5191,7 +5307,7 @@ func (x *EffectReceipt) String() string {
 func (*EffectReceipt) ProtoMessage() {}
 
 func (x *EffectReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[66]
+	mi := &file_countersign_v1_store_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5204,7 +5320,7 @@ func (x *EffectReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EffectReceipt.ProtoReflect.Descriptor instead.
 func (*EffectReceipt) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{66}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *EffectReceipt) GetOccurrence() string {
@@ -5262,7 +5378,7 @@ type AppendEventsResponse struct {
 
 func (x *AppendEventsResponse) Reset() {
 	*x = AppendEventsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[67]
+	mi := &file_countersign_v1_store_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5274,7 +5390,7 @@ func (x *AppendEventsResponse) String() string {
 func (*AppendEventsResponse) ProtoMessage() {}
 
 func (x *AppendEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[67]
+	mi := &file_countersign_v1_store_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5287,7 +5403,7 @@ func (x *AppendEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendEventsResponse.ProtoReflect.Descriptor instead.
 func (*AppendEventsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *AppendEventsResponse) GetSequence() string {
@@ -5357,7 +5473,7 @@ type Filter struct {
 
 func (x *Filter) Reset() {
 	*x = Filter{}
-	mi := &file_countersign_v1_store_proto_msgTypes[68]
+	mi := &file_countersign_v1_store_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5369,7 +5485,7 @@ func (x *Filter) String() string {
 func (*Filter) ProtoMessage() {}
 
 func (x *Filter) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[68]
+	mi := &file_countersign_v1_store_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5382,7 +5498,7 @@ func (x *Filter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Filter.ProtoReflect.Descriptor instead.
 func (*Filter) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{68}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Filter) GetSource() string {
@@ -5454,7 +5570,7 @@ type ReadEventsRequest struct {
 
 func (x *ReadEventsRequest) Reset() {
 	*x = ReadEventsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[69]
+	mi := &file_countersign_v1_store_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5466,7 +5582,7 @@ func (x *ReadEventsRequest) String() string {
 func (*ReadEventsRequest) ProtoMessage() {}
 
 func (x *ReadEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[69]
+	mi := &file_countersign_v1_store_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5479,7 +5595,7 @@ func (x *ReadEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadEventsRequest.ProtoReflect.Descriptor instead.
 func (*ReadEventsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{69}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ReadEventsRequest) GetNamespace() *Namespace {
@@ -5548,7 +5664,7 @@ type ReadEventsResponse struct {
 
 func (x *ReadEventsResponse) Reset() {
 	*x = ReadEventsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[70]
+	mi := &file_countersign_v1_store_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5560,7 +5676,7 @@ func (x *ReadEventsResponse) String() string {
 func (*ReadEventsResponse) ProtoMessage() {}
 
 func (x *ReadEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[70]
+	mi := &file_countersign_v1_store_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5573,7 +5689,7 @@ func (x *ReadEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadEventsResponse.ProtoReflect.Descriptor instead.
 func (*ReadEventsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{70}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ReadEventsResponse) GetEvents() []*RecordedEvent {
@@ -5624,7 +5740,7 @@ type RecordedEvent struct {
 
 func (x *RecordedEvent) Reset() {
 	*x = RecordedEvent{}
-	mi := &file_countersign_v1_store_proto_msgTypes[71]
+	mi := &file_countersign_v1_store_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5636,7 +5752,7 @@ func (x *RecordedEvent) String() string {
 func (*RecordedEvent) ProtoMessage() {}
 
 func (x *RecordedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[71]
+	mi := &file_countersign_v1_store_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5649,7 +5765,7 @@ func (x *RecordedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordedEvent.ProtoReflect.Descriptor instead.
 func (*RecordedEvent) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{71}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RecordedEvent) GetNumber() uint64 {
@@ -5685,7 +5801,7 @@ type RecordEffectReceiptRequest struct {
 
 func (x *RecordEffectReceiptRequest) Reset() {
 	*x = RecordEffectReceiptRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[72]
+	mi := &file_countersign_v1_store_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5697,7 +5813,7 @@ func (x *RecordEffectReceiptRequest) String() string {
 func (*RecordEffectReceiptRequest) ProtoMessage() {}
 
 func (x *RecordEffectReceiptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[72]
+	mi := &file_countersign_v1_store_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5710,7 +5826,7 @@ func (x *RecordEffectReceiptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordEffectReceiptRequest.ProtoReflect.Descriptor instead.
 func (*RecordEffectReceiptRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{72}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RecordEffectReceiptRequest) GetNamespace() *Namespace {
@@ -5745,7 +5861,7 @@ type GetEffectReceiptRequest struct {
 
 func (x *GetEffectReceiptRequest) Reset() {
 	*x = GetEffectReceiptRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[73]
+	mi := &file_countersign_v1_store_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5757,7 +5873,7 @@ func (x *GetEffectReceiptRequest) String() string {
 func (*GetEffectReceiptRequest) ProtoMessage() {}
 
 func (x *GetEffectReceiptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[73]
+	mi := &file_countersign_v1_store_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5770,7 +5886,7 @@ func (x *GetEffectReceiptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEffectReceiptRequest.ProtoReflect.Descriptor instead.
 func (*GetEffectReceiptRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{73}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *GetEffectReceiptRequest) GetNamespace() *Namespace {
@@ -5805,7 +5921,7 @@ type ReceiptResult struct {
 
 func (x *ReceiptResult) Reset() {
 	*x = ReceiptResult{}
-	mi := &file_countersign_v1_store_proto_msgTypes[74]
+	mi := &file_countersign_v1_store_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5817,7 +5933,7 @@ func (x *ReceiptResult) String() string {
 func (*ReceiptResult) ProtoMessage() {}
 
 func (x *ReceiptResult) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[74]
+	mi := &file_countersign_v1_store_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5830,7 +5946,7 @@ func (x *ReceiptResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiptResult.ProtoReflect.Descriptor instead.
 func (*ReceiptResult) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{74}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ReceiptResult) GetReceipt() *Receipt {
@@ -5857,7 +5973,7 @@ type ListReceiptsRequest struct {
 
 func (x *ListReceiptsRequest) Reset() {
 	*x = ListReceiptsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[75]
+	mi := &file_countersign_v1_store_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5869,7 +5985,7 @@ func (x *ListReceiptsRequest) String() string {
 func (*ListReceiptsRequest) ProtoMessage() {}
 
 func (x *ListReceiptsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[75]
+	mi := &file_countersign_v1_store_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5882,7 +5998,7 @@ func (x *ListReceiptsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiptsRequest.ProtoReflect.Descriptor instead.
 func (*ListReceiptsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListReceiptsRequest) GetNamespace() *Namespace {
@@ -5908,7 +6024,7 @@ type ListReceiptsResponse struct {
 
 func (x *ListReceiptsResponse) Reset() {
 	*x = ListReceiptsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[76]
+	mi := &file_countersign_v1_store_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5920,7 +6036,7 @@ func (x *ListReceiptsResponse) String() string {
 func (*ListReceiptsResponse) ProtoMessage() {}
 
 func (x *ListReceiptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[76]
+	mi := &file_countersign_v1_store_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5933,7 +6049,7 @@ func (x *ListReceiptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiptsResponse.ProtoReflect.Descriptor instead.
 func (*ListReceiptsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{76}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListReceiptsResponse) GetReceipts() []*Receipt {
@@ -5969,7 +6085,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_countersign_v1_store_proto_msgTypes[77]
+	mi := &file_countersign_v1_store_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5981,7 +6097,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[77]
+	mi := &file_countersign_v1_store_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5994,7 +6110,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{77}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Receipt) GetNamespace() *Namespace {
@@ -6141,7 +6257,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_countersign_v1_store_proto_msgTypes[78]
+	mi := &file_countersign_v1_store_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6153,7 +6269,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[78]
+	mi := &file_countersign_v1_store_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6166,7 +6282,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Error) GetKind() string {
@@ -6706,7 +6822,7 @@ type Error_NoDetails struct {
 
 func (x *Error_NoDetails) Reset() {
 	*x = Error_NoDetails{}
-	mi := &file_countersign_v1_store_proto_msgTypes[81]
+	mi := &file_countersign_v1_store_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6718,7 +6834,7 @@ func (x *Error_NoDetails) String() string {
 func (*Error_NoDetails) ProtoMessage() {}
 
 func (x *Error_NoDetails) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[81]
+	mi := &file_countersign_v1_store_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6731,7 +6847,7 @@ func (x *Error_NoDetails) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_NoDetails.ProtoReflect.Descriptor instead.
 func (*Error_NoDetails) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 0}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 0}
 }
 
 type Error_Denied struct {
@@ -6749,7 +6865,7 @@ type Error_Denied struct {
 
 func (x *Error_Denied) Reset() {
 	*x = Error_Denied{}
-	mi := &file_countersign_v1_store_proto_msgTypes[82]
+	mi := &file_countersign_v1_store_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6761,7 +6877,7 @@ func (x *Error_Denied) String() string {
 func (*Error_Denied) ProtoMessage() {}
 
 func (x *Error_Denied) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[82]
+	mi := &file_countersign_v1_store_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6774,7 +6890,7 @@ func (x *Error_Denied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Denied.ProtoReflect.Descriptor instead.
 func (*Error_Denied) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 1}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 1}
 }
 
 func (x *Error_Denied) GetCaller() string {
@@ -6814,7 +6930,7 @@ type Error_Unsupported struct {
 
 func (x *Error_Unsupported) Reset() {
 	*x = Error_Unsupported{}
-	mi := &file_countersign_v1_store_proto_msgTypes[83]
+	mi := &file_countersign_v1_store_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6826,7 +6942,7 @@ func (x *Error_Unsupported) String() string {
 func (*Error_Unsupported) ProtoMessage() {}
 
 func (x *Error_Unsupported) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[83]
+	mi := &file_countersign_v1_store_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6839,7 +6955,7 @@ func (x *Error_Unsupported) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Unsupported.ProtoReflect.Descriptor instead.
 func (*Error_Unsupported) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 2}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 2}
 }
 
 func (x *Error_Unsupported) GetCapability() string {
@@ -6861,7 +6977,7 @@ type Error_Malformed struct {
 
 func (x *Error_Malformed) Reset() {
 	*x = Error_Malformed{}
-	mi := &file_countersign_v1_store_proto_msgTypes[84]
+	mi := &file_countersign_v1_store_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6873,7 +6989,7 @@ func (x *Error_Malformed) String() string {
 func (*Error_Malformed) ProtoMessage() {}
 
 func (x *Error_Malformed) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[84]
+	mi := &file_countersign_v1_store_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6886,7 +7002,7 @@ func (x *Error_Malformed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Malformed.ProtoReflect.Descriptor instead.
 func (*Error_Malformed) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 3}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 3}
 }
 
 func (x *Error_Malformed) GetField() string {
@@ -6916,7 +7032,7 @@ type Error_Limit struct {
 
 func (x *Error_Limit) Reset() {
 	*x = Error_Limit{}
-	mi := &file_countersign_v1_store_proto_msgTypes[85]
+	mi := &file_countersign_v1_store_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6928,7 +7044,7 @@ func (x *Error_Limit) String() string {
 func (*Error_Limit) ProtoMessage() {}
 
 func (x *Error_Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[85]
+	mi := &file_countersign_v1_store_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6941,7 +7057,7 @@ func (x *Error_Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Limit.ProtoReflect.Descriptor instead.
 func (*Error_Limit) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 4}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 4}
 }
 
 func (x *Error_Limit) GetField() string {
@@ -6981,7 +7097,7 @@ type Error_Busy struct {
 
 func (x *Error_Busy) Reset() {
 	*x = Error_Busy{}
-	mi := &file_countersign_v1_store_proto_msgTypes[86]
+	mi := &file_countersign_v1_store_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6993,7 +7109,7 @@ func (x *Error_Busy) String() string {
 func (*Error_Busy) ProtoMessage() {}
 
 func (x *Error_Busy) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[86]
+	mi := &file_countersign_v1_store_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7006,7 +7122,7 @@ func (x *Error_Busy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Busy.ProtoReflect.Descriptor instead.
 func (*Error_Busy) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 5}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 5}
 }
 
 func (x *Error_Busy) GetWaited() *durationpb.Duration {
@@ -7025,7 +7141,7 @@ type Error_Unavailable struct {
 
 func (x *Error_Unavailable) Reset() {
 	*x = Error_Unavailable{}
-	mi := &file_countersign_v1_store_proto_msgTypes[87]
+	mi := &file_countersign_v1_store_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7037,7 +7153,7 @@ func (x *Error_Unavailable) String() string {
 func (*Error_Unavailable) ProtoMessage() {}
 
 func (x *Error_Unavailable) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[87]
+	mi := &file_countersign_v1_store_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7050,7 +7166,7 @@ func (x *Error_Unavailable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Unavailable.ProtoReflect.Descriptor instead.
 func (*Error_Unavailable) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 6}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 6}
 }
 
 func (x *Error_Unavailable) GetReason() string {
@@ -7072,7 +7188,7 @@ type Error_BadSchema struct {
 
 func (x *Error_BadSchema) Reset() {
 	*x = Error_BadSchema{}
-	mi := &file_countersign_v1_store_proto_msgTypes[88]
+	mi := &file_countersign_v1_store_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7084,7 +7200,7 @@ func (x *Error_BadSchema) String() string {
 func (*Error_BadSchema) ProtoMessage() {}
 
 func (x *Error_BadSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[88]
+	mi := &file_countersign_v1_store_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7097,7 +7213,7 @@ func (x *Error_BadSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_BadSchema.ProtoReflect.Descriptor instead.
 func (*Error_BadSchema) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 7}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 7}
 }
 
 func (x *Error_BadSchema) GetId() string {
@@ -7132,7 +7248,7 @@ type Error_Compliance struct {
 
 func (x *Error_Compliance) Reset() {
 	*x = Error_Compliance{}
-	mi := &file_countersign_v1_store_proto_msgTypes[89]
+	mi := &file_countersign_v1_store_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7144,7 +7260,7 @@ func (x *Error_Compliance) String() string {
 func (*Error_Compliance) ProtoMessage() {}
 
 func (x *Error_Compliance) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[89]
+	mi := &file_countersign_v1_store_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7157,7 +7273,7 @@ func (x *Error_Compliance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Compliance.ProtoReflect.Descriptor instead.
 func (*Error_Compliance) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 8}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 8}
 }
 
 func (x *Error_Compliance) GetTrigger() string {
@@ -7184,7 +7300,7 @@ type Error_UnknownTrigger struct {
 
 func (x *Error_UnknownTrigger) Reset() {
 	*x = Error_UnknownTrigger{}
-	mi := &file_countersign_v1_store_proto_msgTypes[90]
+	mi := &file_countersign_v1_store_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7196,7 +7312,7 @@ func (x *Error_UnknownTrigger) String() string {
 func (*Error_UnknownTrigger) ProtoMessage() {}
 
 func (x *Error_UnknownTrigger) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[90]
+	mi := &file_countersign_v1_store_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7209,7 +7325,7 @@ func (x *Error_UnknownTrigger) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_UnknownTrigger.ProtoReflect.Descriptor instead.
 func (*Error_UnknownTrigger) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 9}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 9}
 }
 
 func (x *Error_UnknownTrigger) GetEventStore() string {
@@ -7236,7 +7352,7 @@ type Error_IdConflict struct {
 
 func (x *Error_IdConflict) Reset() {
 	*x = Error_IdConflict{}
-	mi := &file_countersign_v1_store_proto_msgTypes[91]
+	mi := &file_countersign_v1_store_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7248,7 +7364,7 @@ func (x *Error_IdConflict) String() string {
 func (*Error_IdConflict) ProtoMessage() {}
 
 func (x *Error_IdConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[91]
+	mi := &file_countersign_v1_store_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7261,7 +7377,7 @@ func (x *Error_IdConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_IdConflict.ProtoReflect.Descriptor instead.
 func (*Error_IdConflict) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 10}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 10}
 }
 
 func (x *Error_IdConflict) GetTrigger() string {
@@ -7289,7 +7405,7 @@ type Error_PayloadInvalid struct {
 
 func (x *Error_PayloadInvalid) Reset() {
 	*x = Error_PayloadInvalid{}
-	mi := &file_countersign_v1_store_proto_msgTypes[92]
+	mi := &file_countersign_v1_store_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7301,7 +7417,7 @@ func (x *Error_PayloadInvalid) String() string {
 func (*Error_PayloadInvalid) ProtoMessage() {}
 
 func (x *Error_PayloadInvalid) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[92]
+	mi := &file_countersign_v1_store_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7314,7 +7430,7 @@ func (x *Error_PayloadInvalid) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_PayloadInvalid.ProtoReflect.Descriptor instead.
 func (*Error_PayloadInvalid) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 11}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 11}
 }
 
 func (x *Error_PayloadInvalid) GetTrigger() string {
@@ -7351,7 +7467,7 @@ type Error_PayloadViolation struct {
 
 func (x *Error_PayloadViolation) Reset() {
 	*x = Error_PayloadViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[93]
+	mi := &file_countersign_v1_store_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7363,7 +7479,7 @@ func (x *Error_PayloadViolation) String() string {
 func (*Error_PayloadViolation) ProtoMessage() {}
 
 func (x *Error_PayloadViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[93]
+	mi := &file_countersign_v1_store_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7376,7 +7492,7 @@ func (x *Error_PayloadViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_PayloadViolation.ProtoReflect.Descriptor instead.
 func (*Error_PayloadViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 12}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 12}
 }
 
 func (x *Error_PayloadViolation) GetPointer() string {
@@ -7410,7 +7526,7 @@ type Error_OccurrenceState struct {
 
 func (x *Error_OccurrenceState) Reset() {
 	*x = Error_OccurrenceState{}
-	mi := &file_countersign_v1_store_proto_msgTypes[94]
+	mi := &file_countersign_v1_store_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7422,7 +7538,7 @@ func (x *Error_OccurrenceState) String() string {
 func (*Error_OccurrenceState) ProtoMessage() {}
 
 func (x *Error_OccurrenceState) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[94]
+	mi := &file_countersign_v1_store_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7435,7 +7551,7 @@ func (x *Error_OccurrenceState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_OccurrenceState.ProtoReflect.Descriptor instead.
 func (*Error_OccurrenceState) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 13}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 13}
 }
 
 func (x *Error_OccurrenceState) GetId() string {
@@ -7465,7 +7581,7 @@ type Error_LeaseLost struct {
 
 func (x *Error_LeaseLost) Reset() {
 	*x = Error_LeaseLost{}
-	mi := &file_countersign_v1_store_proto_msgTypes[95]
+	mi := &file_countersign_v1_store_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7477,7 +7593,7 @@ func (x *Error_LeaseLost) String() string {
 func (*Error_LeaseLost) ProtoMessage() {}
 
 func (x *Error_LeaseLost) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[95]
+	mi := &file_countersign_v1_store_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7490,7 +7606,7 @@ func (x *Error_LeaseLost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_LeaseLost.ProtoReflect.Descriptor instead.
 func (*Error_LeaseLost) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 14}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 14}
 }
 
 func (x *Error_LeaseLost) GetLease() string {
@@ -7527,7 +7643,7 @@ type Error_GivenUp struct {
 
 func (x *Error_GivenUp) Reset() {
 	*x = Error_GivenUp{}
-	mi := &file_countersign_v1_store_proto_msgTypes[96]
+	mi := &file_countersign_v1_store_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7539,7 +7655,7 @@ func (x *Error_GivenUp) String() string {
 func (*Error_GivenUp) ProtoMessage() {}
 
 func (x *Error_GivenUp) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[96]
+	mi := &file_countersign_v1_store_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7552,7 +7668,7 @@ func (x *Error_GivenUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_GivenUp.ProtoReflect.Descriptor instead.
 func (*Error_GivenUp) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 15}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 15}
 }
 
 func (x *Error_GivenUp) GetId() string {
@@ -7585,7 +7701,7 @@ type Error_Violations struct {
 
 func (x *Error_Violations) Reset() {
 	*x = Error_Violations{}
-	mi := &file_countersign_v1_store_proto_msgTypes[97]
+	mi := &file_countersign_v1_store_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7597,7 +7713,7 @@ func (x *Error_Violations) String() string {
 func (*Error_Violations) ProtoMessage() {}
 
 func (x *Error_Violations) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[97]
+	mi := &file_countersign_v1_store_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7610,7 +7726,7 @@ func (x *Error_Violations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Violations.ProtoReflect.Descriptor instead.
 func (*Error_Violations) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 16}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 16}
 }
 
 func (x *Error_Violations) GetViolations() []*Error_EventViolation {
@@ -7643,7 +7759,7 @@ type Error_EventViolation struct {
 
 func (x *Error_EventViolation) Reset() {
 	*x = Error_EventViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[98]
+	mi := &file_countersign_v1_store_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7655,7 +7771,7 @@ func (x *Error_EventViolation) String() string {
 func (*Error_EventViolation) ProtoMessage() {}
 
 func (x *Error_EventViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[98]
+	mi := &file_countersign_v1_store_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7668,7 +7784,7 @@ func (x *Error_EventViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_EventViolation.ProtoReflect.Descriptor instead.
 func (*Error_EventViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 17}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 17}
 }
 
 func (x *Error_EventViolation) GetEvent() int32 {
@@ -7750,7 +7866,7 @@ type Error_ScopesViolated struct {
 
 func (x *Error_ScopesViolated) Reset() {
 	*x = Error_ScopesViolated{}
-	mi := &file_countersign_v1_store_proto_msgTypes[99]
+	mi := &file_countersign_v1_store_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7762,7 +7878,7 @@ func (x *Error_ScopesViolated) String() string {
 func (*Error_ScopesViolated) ProtoMessage() {}
 
 func (x *Error_ScopesViolated) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[99]
+	mi := &file_countersign_v1_store_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7775,7 +7891,7 @@ func (x *Error_ScopesViolated) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ScopesViolated.ProtoReflect.Descriptor instead.
 func (*Error_ScopesViolated) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 18}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 18}
 }
 
 func (x *Error_ScopesViolated) GetViolations() []*Error_ScopeViolation {
@@ -7798,7 +7914,7 @@ type Error_ScopeViolation struct {
 
 func (x *Error_ScopeViolation) Reset() {
 	*x = Error_ScopeViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[100]
+	mi := &file_countersign_v1_store_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7810,7 +7926,7 @@ func (x *Error_ScopeViolation) String() string {
 func (*Error_ScopeViolation) ProtoMessage() {}
 
 func (x *Error_ScopeViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[100]
+	mi := &file_countersign_v1_store_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7823,7 +7939,7 @@ func (x *Error_ScopeViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ScopeViolation.ProtoReflect.Descriptor instead.
 func (*Error_ScopeViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 19}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 19}
 }
 
 func (x *Error_ScopeViolation) GetScope() *ConcurrencyScope {
@@ -7861,7 +7977,7 @@ type Error_SequenceMismatch struct {
 
 func (x *Error_SequenceMismatch) Reset() {
 	*x = Error_SequenceMismatch{}
-	mi := &file_countersign_v1_store_proto_msgTypes[101]
+	mi := &file_countersign_v1_store_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7873,7 +7989,7 @@ func (x *Error_SequenceMismatch) String() string {
 func (*Error_SequenceMismatch) ProtoMessage() {}
 
 func (x *Error_SequenceMismatch) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[101]
+	mi := &file_countersign_v1_store_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7886,7 +8002,7 @@ func (x *Error_SequenceMismatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_SequenceMismatch.ProtoReflect.Descriptor instead.
 func (*Error_SequenceMismatch) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 20}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 20}
 }
 
 func (x *Error_SequenceMismatch) GetNamespace() *Namespace {
@@ -7930,7 +8046,7 @@ type Error_FlowRefusal struct {
 
 func (x *Error_FlowRefusal) Reset() {
 	*x = Error_FlowRefusal{}
-	mi := &file_countersign_v1_store_proto_msgTypes[102]
+	mi := &file_countersign_v1_store_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7942,7 +8058,7 @@ func (x *Error_FlowRefusal) String() string {
 func (*Error_FlowRefusal) ProtoMessage() {}
 
 func (x *Error_FlowRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[102]
+	mi := &file_countersign_v1_store_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7955,7 +8071,7 @@ func (x *Error_FlowRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_FlowRefusal.ProtoReflect.Descriptor instead.
 func (*Error_FlowRefusal) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 21}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 21}
 }
 
 func (x *Error_FlowRefusal) GetScope() *Scope {
@@ -7997,7 +8113,7 @@ type Error_ReceiptKey struct {
 
 func (x *Error_ReceiptKey) Reset() {
 	*x = Error_ReceiptKey{}
-	mi := &file_countersign_v1_store_proto_msgTypes[103]
+	mi := &file_countersign_v1_store_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8009,7 +8125,7 @@ func (x *Error_ReceiptKey) String() string {
 func (*Error_ReceiptKey) ProtoMessage() {}
 
 func (x *Error_ReceiptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[103]
+	mi := &file_countersign_v1_store_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8022,7 +8138,7 @@ func (x *Error_ReceiptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ReceiptKey.ProtoReflect.Descriptor instead.
 func (*Error_ReceiptKey) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78, 22}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{80, 22}
 }
 
 func (x *Error_ReceiptKey) GetNamespace() *Namespace {
@@ -8413,7 +8529,14 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\n" +
 	"FlowStatus\x12\x17\n" +
 	"\aflow_id\x18\x01 \x01(\tR\x06flowId\x12\x16\n" +
-	"\x06status\x18\x02 \x01(\tR\x06status\"\x9f\x01\n" +
+	"\x06status\x18\x02 \x01(\tR\x06status\"o\n" +
+	"\x13GetFlowStateRequest\x12+\n" +
+	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x12\n" +
+	"\x04flow\x18\x02 \x01(\tR\x04flow\x12\x17\n" +
+	"\aflow_id\x18\x03 \x01(\tR\x06flowId\"9\n" +
+	"\tFlowState\x12\x14\n" +
+	"\x05state\x18\x01 \x01(\tR\x05state\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x9f\x01\n" +
 	"\x14GetFlowResultRequest\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x12\n" +
 	"\x04flow\x18\x02 \x01(\tR\x04flow\x12\x17\n" +
@@ -8714,7 +8837,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"occurrence\x18\x02 \x01(\tR\n" +
 	"occurrence\x12\x16\n" +
 	"\x06effect\x18\x03 \x01(\tR\x06effectB\t\n" +
-	"\adetails2\xf3\x15\n" +
+	"\adetails2\xc3\x16\n" +
 	"\x05Store\x12e\n" +
 	"\x10ReadCapabilities\x12'.countersign.v1.ReadCapabilitiesRequest\x1a(.countersign.v1.ReadCapabilitiesResponse\x12e\n" +
 	"\x10RegisterTriggers\x12'.countersign.v1.RegisterTriggersRequest\x1a(.countersign.v1.RegisterTriggersResponse\x12Y\n" +
@@ -8741,7 +8864,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"SignalFlow\x12!.countersign.v1.SignalFlowRequest\x1a\".countersign.v1.SignalFlowResponse\x12S\n" +
 	"\n" +
 	"CancelFlow\x12!.countersign.v1.CancelFlowRequest\x1a\".countersign.v1.CancelFlowResponse\x12Q\n" +
-	"\rGetFlowStatus\x12$.countersign.v1.GetFlowStatusRequest\x1a\x1a.countersign.v1.FlowStatus\x12Q\n" +
+	"\rGetFlowStatus\x12$.countersign.v1.GetFlowStatusRequest\x1a\x1a.countersign.v1.FlowStatus\x12N\n" +
+	"\fGetFlowState\x12#.countersign.v1.GetFlowStateRequest\x1a\x19.countersign.v1.FlowState\x12Q\n" +
 	"\rGetFlowResult\x12$.countersign.v1.GetFlowResultRequest\x1a\x1a.countersign.v1.FlowResult\x12k\n" +
 	"\x12RegisterEventTypes\x12).countersign.v1.RegisterEventTypesRequest\x1a*.countersign.v1.RegisterEventTypesResponse\x12Y\n" +
 	"\fAppendEvents\x12#.countersign.v1.AppendEventsRequest\x1a$.countersign.v1.AppendEventsResponse\x12S\n" +
@@ -8763,7 +8887,7 @@ func file_countersign_v1_store_proto_rawDescGZIP() []byte {
 	return file_countersign_v1_store_proto_rawDescData
 }
 
-var file_countersign_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 104)
+var file_countersign_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 106)
 var file_countersign_v1_store_proto_goTypes = []any{
 	(*Scope)(nil),                             // 0: countersign.v1.Scope
 	(*Namespace)(nil),                         // 1: countersign.v1.Namespace
@@ -8822,126 +8946,128 @@ var file_countersign_v1_store_proto_goTypes = []any{
 	(*CancelFlowResponse)(nil),                // 54: countersign.v1.CancelFlowResponse
 	(*GetFlowStatusRequest)(nil),              // 55: countersign.v1.GetFlowStatusRequest
 	(*FlowStatus)(nil),                        // 56: countersign.v1.FlowStatus
-	(*GetFlowResultRequest)(nil),              // 57: countersign.v1.GetFlowResultRequest
-	(*FlowResult)(nil),                        // 58: countersign.v1.FlowResult
-	(*EventType)(nil),                         // 59: countersign.v1.EventType
-	(*RegisterEventTypesRequest)(nil),         // 60: countersign.v1.RegisterEventTypesRequest
-	(*RegisterEventTypesResponse)(nil),        // 61: countersign.v1.RegisterEventTypesResponse
-	(*Event)(nil),                             // 62: countersign.v1.Event
-	(*Tag)(nil),                               // 63: countersign.v1.Tag
-	(*ConcurrencyScope)(nil),                  // 64: countersign.v1.ConcurrencyScope
-	(*AppendEventsRequest)(nil),               // 65: countersign.v1.AppendEventsRequest
-	(*EffectReceipt)(nil),                     // 66: countersign.v1.EffectReceipt
-	(*AppendEventsResponse)(nil),              // 67: countersign.v1.AppendEventsResponse
-	(*Filter)(nil),                            // 68: countersign.v1.Filter
-	(*ReadEventsRequest)(nil),                 // 69: countersign.v1.ReadEventsRequest
-	(*ReadEventsResponse)(nil),                // 70: countersign.v1.ReadEventsResponse
-	(*RecordedEvent)(nil),                     // 71: countersign.v1.RecordedEvent
-	(*RecordEffectReceiptRequest)(nil),        // 72: countersign.v1.RecordEffectReceiptRequest
-	(*GetEffectReceiptRequest)(nil),           // 73: countersign.v1.GetEffectReceiptRequest
-	(*ReceiptResult)(nil),                     // 74: countersign.v1.ReceiptResult
-	(*ListReceiptsRequest)(nil),               // 75: countersign.v1.ListReceiptsRequest
-	(*ListReceiptsResponse)(nil),              // 76: countersign.v1.ListReceiptsResponse
-	(*Receipt)(nil),                           // 77: countersign.v1.Receipt
-	(*Error)(nil),                             // 78: countersign.v1.Error
-	nil,                                       // 79: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
-	nil,                                       // 80: countersign.v1.ClaimOccurrencesRequest.LimitsEntry
-	(*Error_NoDetails)(nil),                   // 81: countersign.v1.Error.NoDetails
-	(*Error_Denied)(nil),                      // 82: countersign.v1.Error.Denied
-	(*Error_Unsupported)(nil),                 // 83: countersign.v1.Error.Unsupported
-	(*Error_Malformed)(nil),                   // 84: countersign.v1.Error.Malformed
-	(*Error_Limit)(nil),                       // 85: countersign.v1.Error.Limit
-	(*Error_Busy)(nil),                        // 86: countersign.v1.Error.Busy
-	(*Error_Unavailable)(nil),                 // 87: countersign.v1.Error.Unavailable
-	(*Error_BadSchema)(nil),                   // 88: countersign.v1.Error.BadSchema
-	(*Error_Compliance)(nil),                  // 89: countersign.v1.Error.Compliance
-	(*Error_UnknownTrigger)(nil),              // 90: countersign.v1.Error.UnknownTrigger
-	(*Error_IdConflict)(nil),                  // 91: countersign.v1.Error.IdConflict
-	(*Error_PayloadInvalid)(nil),              // 92: countersign.v1.Error.PayloadInvalid
-	(*Error_PayloadViolation)(nil),            // 93: countersign.v1.Error.PayloadViolation
-	(*Error_OccurrenceState)(nil),             // 94: countersign.v1.Error.OccurrenceState
-	(*Error_LeaseLost)(nil),                   // 95: countersign.v1.Error.LeaseLost
-	(*Error_GivenUp)(nil),                     // 96: countersign.v1.Error.GivenUp
-	(*Error_Violations)(nil),                  // 97: countersign.v1.Error.Violations
-	(*Error_EventViolation)(nil),              // 98: countersign.v1.Error.EventViolation
-	(*Error_ScopesViolated)(nil),              // 99: countersign.v1.Error.ScopesViolated
-	(*Error_ScopeViolation)(nil),              // 100: countersign.v1.Error.ScopeViolation
-	(*Error_SequenceMismatch)(nil),            // 101: countersign.v1.Error.SequenceMismatch
-	(*Error_FlowRefusal)(nil),                 // 102: countersign.v1.Error.FlowRefusal
-	(*Error_ReceiptKey)(nil),                  // 103: countersign.v1.Error.ReceiptKey
-	(*timestamppb.Timestamp)(nil),             // 104: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),               // 105: google.protobuf.Duration
+	(*GetFlowStateRequest)(nil),               // 57: countersign.v1.GetFlowStateRequest
+	(*FlowState)(nil),                         // 58: countersign.v1.FlowState
+	(*GetFlowResultRequest)(nil),              // 59: countersign.v1.GetFlowResultRequest
+	(*FlowResult)(nil),                        // 60: countersign.v1.FlowResult
+	(*EventType)(nil),                         // 61: countersign.v1.EventType
+	(*RegisterEventTypesRequest)(nil),         // 62: countersign.v1.RegisterEventTypesRequest
+	(*RegisterEventTypesResponse)(nil),        // 63: countersign.v1.RegisterEventTypesResponse
+	(*Event)(nil),                             // 64: countersign.v1.Event
+	(*Tag)(nil),                               // 65: countersign.v1.Tag
+	(*ConcurrencyScope)(nil),                  // 66: countersign.v1.ConcurrencyScope
+	(*AppendEventsRequest)(nil),               // 67: countersign.v1.AppendEventsRequest
+	(*EffectReceipt)(nil),                     // 68: countersign.v1.EffectReceipt
+	(*AppendEventsResponse)(nil),              // 69: countersign.v1.AppendEventsResponse
+	(*Filter)(nil),                            // 70: countersign.v1.Filter
+	(*ReadEventsRequest)(nil),                 // 71: countersign.v1.ReadEventsRequest
+	(*ReadEventsResponse)(nil),                // 72: countersign.v1.ReadEventsResponse
+	(*RecordedEvent)(nil),                     // 73: countersign.v1.RecordedEvent
+	(*RecordEffectReceiptRequest)(nil),        // 74: countersign.v1.RecordEffectReceiptRequest
+	(*GetEffectReceiptRequest)(nil),           // 75: countersign.v1.GetEffectReceiptRequest
+	(*ReceiptResult)(nil),                     // 76: countersign.v1.ReceiptResult
+	(*ListReceiptsRequest)(nil),               // 77: countersign.v1.ListReceiptsRequest
+	(*ListReceiptsResponse)(nil),              // 78: countersign.v1.ListReceiptsResponse
+	(*Receipt)(nil),                           // 79: countersign.v1.Receipt
+	(*Error)(nil),                             // 80: countersign.v1.Error
+	nil,                                       // 81: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
+	nil,                                       // 82: countersign.v1.ClaimOccurrencesRequest.LimitsEntry
+	(*Error_NoDetails)(nil),                   // 83: countersign.v1.Error.NoDetails
+	(*Error_Denied)(nil),                      // 84: countersign.v1.Error.Denied
+	(*Error_Unsupported)(nil),                 // 85: countersign.v1.Error.Unsupported
+	(*Error_Malformed)(nil),                   // 86: countersign.v1.Error.Malformed
+	(*Error_Limit)(nil),                       // 87: countersign.v1.Error.Limit
+	(*Error_Busy)(nil),                        // 88: countersign.v1.Error.Busy
+	(*Error_Unavailable)(nil),                 // 89: countersign.v1.Error.Unavailable
+	(*Error_BadSchema)(nil),                   // 90: countersign.v1.Error.BadSchema
+	(*Error_Compliance)(nil),                  // 91: countersign.v1.Error.Compliance
+	(*Error_UnknownTrigger)(nil),              // 92: countersign.v1.Error.UnknownTrigger
+	(*Error_IdConflict)(nil),                  // 93: countersign.v1.Error.IdConflict
+	(*Error_PayloadInvalid)(nil),              // 94: countersign.v1.Error.PayloadInvalid
+	(*Error_PayloadViolation)(nil),            // 95: countersign.v1.Error.PayloadViolation
+	(*Error_OccurrenceState)(nil),             // 96: countersign.v1.Error.OccurrenceState
+	(*Error_LeaseLost)(nil),                   // 97: countersign.v1.Error.LeaseLost
+	(*Error_GivenUp)(nil),                     // 98: countersign.v1.Error.GivenUp
+	(*Error_Violations)(nil),                  // 99: countersign.v1.Error.Violations
+	(*Error_EventViolation)(nil),              // 100: countersign.v1.Error.EventViolation
+	(*Error_ScopesViolated)(nil),              // 101: countersign.v1.Error.ScopesViolated
+	(*Error_ScopeViolation)(nil),              // 102: countersign.v1.Error.ScopeViolation
+	(*Error_SequenceMismatch)(nil),            // 103: countersign.v1.Error.SequenceMismatch
+	(*Error_FlowRefusal)(nil),                 // 104: countersign.v1.Error.FlowRefusal
+	(*Error_ReceiptKey)(nil),                  // 105: countersign.v1.Error.ReceiptKey
+	(*timestamppb.Timestamp)(nil),             // 106: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),               // 107: google.protobuf.Duration
 }
 var file_countersign_v1_store_proto_depIdxs = []int32{
 	0,   // 0: countersign.v1.ReadCapabilitiesResponse.scopes:type_name -> countersign.v1.Scope
 	4,   // 1: countersign.v1.RegisterTriggersRequest.triggers:type_name -> countersign.v1.Trigger
 	9,   // 2: countersign.v1.ReadTriggersResponse.revisions:type_name -> countersign.v1.TriggerRevision
 	4,   // 3: countersign.v1.TriggerRevision.trigger:type_name -> countersign.v1.Trigger
-	104, // 4: countersign.v1.TriggerRevision.registered_at:type_name -> google.protobuf.Timestamp
-	104, // 5: countersign.v1.Record.not_before:type_name -> google.protobuf.Timestamp
-	105, // 6: countersign.v1.Record.delay:type_name -> google.protobuf.Duration
-	105, // 7: countersign.v1.Record.max_delay:type_name -> google.protobuf.Duration
-	104, // 8: countersign.v1.RecordOccurrenceRequest.not_before:type_name -> google.protobuf.Timestamp
-	105, // 9: countersign.v1.RecordOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	105, // 10: countersign.v1.RecordOccurrenceRequest.max_delay:type_name -> google.protobuf.Duration
+	106, // 4: countersign.v1.TriggerRevision.registered_at:type_name -> google.protobuf.Timestamp
+	106, // 5: countersign.v1.Record.not_before:type_name -> google.protobuf.Timestamp
+	107, // 6: countersign.v1.Record.delay:type_name -> google.protobuf.Duration
+	107, // 7: countersign.v1.Record.max_delay:type_name -> google.protobuf.Duration
+	106, // 8: countersign.v1.RecordOccurrenceRequest.not_before:type_name -> google.protobuf.Timestamp
+	107, // 9: countersign.v1.RecordOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	107, // 10: countersign.v1.RecordOccurrenceRequest.max_delay:type_name -> google.protobuf.Duration
 	0,   // 11: countersign.v1.RecordOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 12: countersign.v1.RecordOccurrencesRequest.scope:type_name -> countersign.v1.Scope
 	10,  // 13: countersign.v1.RecordOccurrencesRequest.records:type_name -> countersign.v1.Record
 	15,  // 14: countersign.v1.RecordOccurrencesResponse.results:type_name -> countersign.v1.Recorded
-	78,  // 15: countersign.v1.Recorded.error:type_name -> countersign.v1.Error
+	80,  // 15: countersign.v1.Recorded.error:type_name -> countersign.v1.Error
 	0,   // 16: countersign.v1.AttendRequest.scope:type_name -> countersign.v1.Scope
-	104, // 17: countersign.v1.AttendRequest.sent_at:type_name -> google.protobuf.Timestamp
+	106, // 17: countersign.v1.AttendRequest.sent_at:type_name -> google.protobuf.Timestamp
 	18,  // 18: countersign.v1.AttendResponse.cancelled:type_name -> countersign.v1.CancelledOccurrence
-	105, // 19: countersign.v1.AttendResponse.age:type_name -> google.protobuf.Duration
+	107, // 19: countersign.v1.AttendResponse.age:type_name -> google.protobuf.Duration
 	0,   // 20: countersign.v1.CancelledOccurrence.scope:type_name -> countersign.v1.Scope
 	0,   // 21: countersign.v1.ClaimOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	105, // 22: countersign.v1.ClaimOccurrencesRequest.lease:type_name -> google.protobuf.Duration
-	105, // 23: countersign.v1.ClaimOccurrencesRequest.wait:type_name -> google.protobuf.Duration
-	79,  // 24: countersign.v1.ClaimOccurrencesRequest.definitions:type_name -> countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
-	80,  // 25: countersign.v1.ClaimOccurrencesRequest.limits:type_name -> countersign.v1.ClaimOccurrencesRequest.LimitsEntry
+	107, // 22: countersign.v1.ClaimOccurrencesRequest.lease:type_name -> google.protobuf.Duration
+	107, // 23: countersign.v1.ClaimOccurrencesRequest.wait:type_name -> google.protobuf.Duration
+	81,  // 24: countersign.v1.ClaimOccurrencesRequest.definitions:type_name -> countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
+	82,  // 25: countersign.v1.ClaimOccurrencesRequest.limits:type_name -> countersign.v1.ClaimOccurrencesRequest.LimitsEntry
 	0,   // 26: countersign.v1.ListLeasesRequest.scope:type_name -> countersign.v1.Scope
 	22,  // 27: countersign.v1.ListLeasesResponse.jobs:type_name -> countersign.v1.Leased
 	26,  // 28: countersign.v1.Definition.rate_limit:type_name -> countersign.v1.RateLimit
 	25,  // 29: countersign.v1.LimitList.items:type_name -> countersign.v1.LimitDefinition
 	26,  // 30: countersign.v1.LimitDefinition.rate_limit:type_name -> countersign.v1.RateLimit
-	105, // 31: countersign.v1.RateLimit.period:type_name -> google.protobuf.Duration
+	107, // 31: countersign.v1.RateLimit.period:type_name -> google.protobuf.Duration
 	29,  // 32: countersign.v1.ClaimOccurrencesResponse.jobs:type_name -> countersign.v1.Claimed
-	105, // 33: countersign.v1.ClaimOccurrencesResponse.waited:type_name -> google.protobuf.Duration
+	107, // 33: countersign.v1.ClaimOccurrencesResponse.waited:type_name -> google.protobuf.Duration
 	28,  // 34: countersign.v1.ClaimOccurrencesResponse.backlogs:type_name -> countersign.v1.Backlog
 	0,   // 35: countersign.v1.Backlog.scope:type_name -> countersign.v1.Scope
-	104, // 36: countersign.v1.Backlog.next_at:type_name -> google.protobuf.Timestamp
-	105, // 37: countersign.v1.Backlog.wait:type_name -> google.protobuf.Duration
+	106, // 36: countersign.v1.Backlog.next_at:type_name -> google.protobuf.Timestamp
+	107, // 37: countersign.v1.Backlog.wait:type_name -> google.protobuf.Duration
 	0,   // 38: countersign.v1.Claimed.scope:type_name -> countersign.v1.Scope
-	104, // 39: countersign.v1.Claimed.recorded_at:type_name -> google.protobuf.Timestamp
-	104, // 40: countersign.v1.Claimed.not_before:type_name -> google.protobuf.Timestamp
-	104, // 41: countersign.v1.Claimed.lease_until:type_name -> google.protobuf.Timestamp
-	105, // 42: countersign.v1.RenewOccurrenceLeaseRequest.length:type_name -> google.protobuf.Duration
+	106, // 39: countersign.v1.Claimed.recorded_at:type_name -> google.protobuf.Timestamp
+	106, // 40: countersign.v1.Claimed.not_before:type_name -> google.protobuf.Timestamp
+	106, // 41: countersign.v1.Claimed.lease_until:type_name -> google.protobuf.Timestamp
+	107, // 42: countersign.v1.RenewOccurrenceLeaseRequest.length:type_name -> google.protobuf.Duration
 	34,  // 43: countersign.v1.CompleteOccurrencesResponse.results:type_name -> countersign.v1.Completion
 	37,  // 44: countersign.v1.Completion.settled:type_name -> countersign.v1.Settled
-	78,  // 45: countersign.v1.Completion.error:type_name -> countersign.v1.Error
-	105, // 46: countersign.v1.FailOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	105, // 47: countersign.v1.ReleaseOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	104, // 48: countersign.v1.ReleaseOccurrenceRequest.until:type_name -> google.protobuf.Timestamp
-	104, // 49: countersign.v1.Settled.lease_until:type_name -> google.protobuf.Timestamp
-	104, // 50: countersign.v1.Settled.due_at:type_name -> google.protobuf.Timestamp
+	80,  // 45: countersign.v1.Completion.error:type_name -> countersign.v1.Error
+	107, // 46: countersign.v1.FailOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	107, // 47: countersign.v1.ReleaseOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	106, // 48: countersign.v1.ReleaseOccurrenceRequest.until:type_name -> google.protobuf.Timestamp
+	106, // 49: countersign.v1.Settled.lease_until:type_name -> google.protobuf.Timestamp
+	106, // 50: countersign.v1.Settled.due_at:type_name -> google.protobuf.Timestamp
 	0,   // 51: countersign.v1.GetOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 52: countersign.v1.Occurrence.scope:type_name -> countersign.v1.Scope
-	104, // 53: countersign.v1.Occurrence.recorded_at:type_name -> google.protobuf.Timestamp
-	104, // 54: countersign.v1.Occurrence.not_before:type_name -> google.protobuf.Timestamp
-	104, // 55: countersign.v1.Occurrence.lease_until:type_name -> google.protobuf.Timestamp
-	104, // 56: countersign.v1.Occurrence.due_at:type_name -> google.protobuf.Timestamp
-	104, // 57: countersign.v1.Occurrence.ended_at:type_name -> google.protobuf.Timestamp
-	104, // 58: countersign.v1.Occurrence.given_up_at:type_name -> google.protobuf.Timestamp
-	104, // 59: countersign.v1.Occurrence.held_since:type_name -> google.protobuf.Timestamp
+	106, // 53: countersign.v1.Occurrence.recorded_at:type_name -> google.protobuf.Timestamp
+	106, // 54: countersign.v1.Occurrence.not_before:type_name -> google.protobuf.Timestamp
+	106, // 55: countersign.v1.Occurrence.lease_until:type_name -> google.protobuf.Timestamp
+	106, // 56: countersign.v1.Occurrence.due_at:type_name -> google.protobuf.Timestamp
+	106, // 57: countersign.v1.Occurrence.ended_at:type_name -> google.protobuf.Timestamp
+	106, // 58: countersign.v1.Occurrence.given_up_at:type_name -> google.protobuf.Timestamp
+	106, // 59: countersign.v1.Occurrence.held_since:type_name -> google.protobuf.Timestamp
 	40,  // 60: countersign.v1.Occurrence.retried_by:type_name -> countersign.v1.Act
 	40,  // 61: countersign.v1.Occurrence.cancelled_by:type_name -> countersign.v1.Act
-	77,  // 62: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
-	104, // 63: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
-	104, // 64: countersign.v1.Occurrence.claimed_at:type_name -> google.protobuf.Timestamp
-	104, // 65: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
+	79,  // 62: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
+	106, // 63: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
+	106, // 64: countersign.v1.Occurrence.claimed_at:type_name -> google.protobuf.Timestamp
+	106, // 65: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
 	0,   // 66: countersign.v1.ObserveOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	105, // 67: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
-	104, // 68: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
+	107, // 67: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
+	106, // 68: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
 	39,  // 69: countersign.v1.Snapshot.occurrences:type_name -> countersign.v1.Occurrence
 	0,   // 70: countersign.v1.RetryQuarantinedOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 71: countersign.v1.CancelOccurrenceRequest.scope:type_name -> countersign.v1.Scope
@@ -8951,137 +9077,140 @@ var file_countersign_v1_store_proto_depIdxs = []int32{
 	0,   // 75: countersign.v1.SignalFlowRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 76: countersign.v1.CancelFlowRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 77: countersign.v1.GetFlowStatusRequest.scope:type_name -> countersign.v1.Scope
-	0,   // 78: countersign.v1.GetFlowResultRequest.scope:type_name -> countersign.v1.Scope
-	105, // 79: countersign.v1.GetFlowResultRequest.wait:type_name -> google.protobuf.Duration
-	59,  // 80: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
-	63,  // 81: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
-	104, // 82: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
-	1,   // 83: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	62,  // 84: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
-	64,  // 85: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
-	66,  // 86: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	77,  // 87: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
-	78,  // 88: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
-	63,  // 89: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
-	1,   // 90: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	68,  // 91: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
-	71,  // 92: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
-	62,  // 93: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
-	1,   // 94: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	66,  // 95: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	1,   // 96: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	77,  // 97: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
-	1,   // 98: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
-	77,  // 99: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
-	1,   // 100: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
-	104, // 101: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
-	81,  // 102: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
-	82,  // 103: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
-	83,  // 104: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
-	84,  // 105: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
-	85,  // 106: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
-	86,  // 107: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
-	87,  // 108: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
-	88,  // 109: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
-	89,  // 110: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
-	90,  // 111: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
-	91,  // 112: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
-	92,  // 113: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
-	94,  // 114: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
-	95,  // 115: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
-	94,  // 116: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
-	94,  // 117: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
-	96,  // 118: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
-	88,  // 119: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
-	88,  // 120: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
-	97,  // 121: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
-	99,  // 122: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
-	101, // 123: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
-	101, // 124: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
-	101, // 125: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
-	103, // 126: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
-	103, // 127: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
-	102, // 128: countersign.v1.Error.unknown_flow:type_name -> countersign.v1.Error.FlowRefusal
-	102, // 129: countersign.v1.Error.too_late:type_name -> countersign.v1.Error.FlowRefusal
-	102, // 130: countersign.v1.Error.signal_closed:type_name -> countersign.v1.Error.FlowRefusal
-	85,  // 131: countersign.v1.Error.flow_full:type_name -> countersign.v1.Error.Limit
-	102, // 132: countersign.v1.Error.flow_gone:type_name -> countersign.v1.Error.FlowRefusal
-	23,  // 133: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
-	24,  // 134: countersign.v1.ClaimOccurrencesRequest.LimitsEntry.value:type_name -> countersign.v1.LimitList
-	0,   // 135: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
-	105, // 136: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
-	93,  // 137: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
-	98,  // 138: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
-	100, // 139: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
-	64,  // 140: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
-	1,   // 141: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
-	0,   // 142: countersign.v1.Error.FlowRefusal.scope:type_name -> countersign.v1.Scope
-	1,   // 143: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
-	2,   // 144: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
-	5,   // 145: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
-	7,   // 146: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
-	11,  // 147: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
-	13,  // 148: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
-	16,  // 149: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
-	19,  // 150: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
-	20,  // 151: countersign.v1.Store.ListLeases:input_type -> countersign.v1.ListLeasesRequest
-	30,  // 152: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
-	31,  // 153: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
-	32,  // 154: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
-	35,  // 155: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
-	36,  // 156: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
-	38,  // 157: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
-	41,  // 158: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
-	43,  // 159: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
-	44,  // 160: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
-	49,  // 161: countersign.v1.Store.ConfigureLimitKey:input_type -> countersign.v1.ConfigureLimitKeyRequest
-	45,  // 162: countersign.v1.Store.SetSchedule:input_type -> countersign.v1.SetScheduleRequest
-	47,  // 163: countersign.v1.Store.RemoveSchedule:input_type -> countersign.v1.RemoveScheduleRequest
-	51,  // 164: countersign.v1.Store.SignalFlow:input_type -> countersign.v1.SignalFlowRequest
-	53,  // 165: countersign.v1.Store.CancelFlow:input_type -> countersign.v1.CancelFlowRequest
-	55,  // 166: countersign.v1.Store.GetFlowStatus:input_type -> countersign.v1.GetFlowStatusRequest
-	57,  // 167: countersign.v1.Store.GetFlowResult:input_type -> countersign.v1.GetFlowResultRequest
-	60,  // 168: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
-	65,  // 169: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
-	69,  // 170: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
-	72,  // 171: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
-	73,  // 172: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
-	75,  // 173: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
-	3,   // 174: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
-	6,   // 175: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
-	8,   // 176: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
-	12,  // 177: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
-	14,  // 178: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
-	17,  // 179: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
-	27,  // 180: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
-	21,  // 181: countersign.v1.Store.ListLeases:output_type -> countersign.v1.ListLeasesResponse
-	37,  // 182: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
-	37,  // 183: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
-	33,  // 184: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
-	37,  // 185: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
-	37,  // 186: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
-	39,  // 187: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
-	42,  // 188: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
-	37,  // 189: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
-	37,  // 190: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
-	50,  // 191: countersign.v1.Store.ConfigureLimitKey:output_type -> countersign.v1.ConfigureLimitKeyResponse
-	46,  // 192: countersign.v1.Store.SetSchedule:output_type -> countersign.v1.SetScheduleResponse
-	48,  // 193: countersign.v1.Store.RemoveSchedule:output_type -> countersign.v1.RemoveScheduleResponse
-	52,  // 194: countersign.v1.Store.SignalFlow:output_type -> countersign.v1.SignalFlowResponse
-	54,  // 195: countersign.v1.Store.CancelFlow:output_type -> countersign.v1.CancelFlowResponse
-	56,  // 196: countersign.v1.Store.GetFlowStatus:output_type -> countersign.v1.FlowStatus
-	58,  // 197: countersign.v1.Store.GetFlowResult:output_type -> countersign.v1.FlowResult
-	61,  // 198: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
-	67,  // 199: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
-	70,  // 200: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
-	74,  // 201: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	74,  // 202: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	76,  // 203: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
-	174, // [174:204] is the sub-list for method output_type
-	144, // [144:174] is the sub-list for method input_type
-	144, // [144:144] is the sub-list for extension type_name
-	144, // [144:144] is the sub-list for extension extendee
-	0,   // [0:144] is the sub-list for field type_name
+	0,   // 78: countersign.v1.GetFlowStateRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 79: countersign.v1.GetFlowResultRequest.scope:type_name -> countersign.v1.Scope
+	107, // 80: countersign.v1.GetFlowResultRequest.wait:type_name -> google.protobuf.Duration
+	61,  // 81: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
+	65,  // 82: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
+	106, // 83: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
+	1,   // 84: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	64,  // 85: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
+	66,  // 86: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
+	68,  // 87: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	79,  // 88: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
+	80,  // 89: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
+	65,  // 90: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
+	1,   // 91: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	70,  // 92: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
+	73,  // 93: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
+	64,  // 94: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
+	1,   // 95: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	68,  // 96: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	1,   // 97: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	79,  // 98: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
+	1,   // 99: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
+	79,  // 100: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
+	1,   // 101: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
+	106, // 102: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
+	83,  // 103: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
+	84,  // 104: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
+	85,  // 105: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
+	86,  // 106: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
+	87,  // 107: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
+	88,  // 108: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
+	89,  // 109: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
+	90,  // 110: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
+	91,  // 111: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
+	92,  // 112: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
+	93,  // 113: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
+	94,  // 114: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
+	96,  // 115: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
+	97,  // 116: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
+	96,  // 117: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
+	96,  // 118: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
+	98,  // 119: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
+	90,  // 120: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
+	90,  // 121: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
+	99,  // 122: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
+	101, // 123: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
+	103, // 124: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
+	103, // 125: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
+	103, // 126: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
+	105, // 127: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
+	105, // 128: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
+	104, // 129: countersign.v1.Error.unknown_flow:type_name -> countersign.v1.Error.FlowRefusal
+	104, // 130: countersign.v1.Error.too_late:type_name -> countersign.v1.Error.FlowRefusal
+	104, // 131: countersign.v1.Error.signal_closed:type_name -> countersign.v1.Error.FlowRefusal
+	87,  // 132: countersign.v1.Error.flow_full:type_name -> countersign.v1.Error.Limit
+	104, // 133: countersign.v1.Error.flow_gone:type_name -> countersign.v1.Error.FlowRefusal
+	23,  // 134: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
+	24,  // 135: countersign.v1.ClaimOccurrencesRequest.LimitsEntry.value:type_name -> countersign.v1.LimitList
+	0,   // 136: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
+	107, // 137: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
+	95,  // 138: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
+	100, // 139: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
+	102, // 140: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
+	66,  // 141: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
+	1,   // 142: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
+	0,   // 143: countersign.v1.Error.FlowRefusal.scope:type_name -> countersign.v1.Scope
+	1,   // 144: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
+	2,   // 145: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
+	5,   // 146: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
+	7,   // 147: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
+	11,  // 148: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
+	13,  // 149: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
+	16,  // 150: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
+	19,  // 151: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
+	20,  // 152: countersign.v1.Store.ListLeases:input_type -> countersign.v1.ListLeasesRequest
+	30,  // 153: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
+	31,  // 154: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
+	32,  // 155: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
+	35,  // 156: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
+	36,  // 157: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
+	38,  // 158: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
+	41,  // 159: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
+	43,  // 160: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
+	44,  // 161: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
+	49,  // 162: countersign.v1.Store.ConfigureLimitKey:input_type -> countersign.v1.ConfigureLimitKeyRequest
+	45,  // 163: countersign.v1.Store.SetSchedule:input_type -> countersign.v1.SetScheduleRequest
+	47,  // 164: countersign.v1.Store.RemoveSchedule:input_type -> countersign.v1.RemoveScheduleRequest
+	51,  // 165: countersign.v1.Store.SignalFlow:input_type -> countersign.v1.SignalFlowRequest
+	53,  // 166: countersign.v1.Store.CancelFlow:input_type -> countersign.v1.CancelFlowRequest
+	55,  // 167: countersign.v1.Store.GetFlowStatus:input_type -> countersign.v1.GetFlowStatusRequest
+	57,  // 168: countersign.v1.Store.GetFlowState:input_type -> countersign.v1.GetFlowStateRequest
+	59,  // 169: countersign.v1.Store.GetFlowResult:input_type -> countersign.v1.GetFlowResultRequest
+	62,  // 170: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
+	67,  // 171: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
+	71,  // 172: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
+	74,  // 173: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
+	75,  // 174: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
+	77,  // 175: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
+	3,   // 176: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
+	6,   // 177: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
+	8,   // 178: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
+	12,  // 179: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
+	14,  // 180: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
+	17,  // 181: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
+	27,  // 182: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
+	21,  // 183: countersign.v1.Store.ListLeases:output_type -> countersign.v1.ListLeasesResponse
+	37,  // 184: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
+	37,  // 185: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
+	33,  // 186: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
+	37,  // 187: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
+	37,  // 188: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
+	39,  // 189: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
+	42,  // 190: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
+	37,  // 191: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
+	37,  // 192: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
+	50,  // 193: countersign.v1.Store.ConfigureLimitKey:output_type -> countersign.v1.ConfigureLimitKeyResponse
+	46,  // 194: countersign.v1.Store.SetSchedule:output_type -> countersign.v1.SetScheduleResponse
+	48,  // 195: countersign.v1.Store.RemoveSchedule:output_type -> countersign.v1.RemoveScheduleResponse
+	52,  // 196: countersign.v1.Store.SignalFlow:output_type -> countersign.v1.SignalFlowResponse
+	54,  // 197: countersign.v1.Store.CancelFlow:output_type -> countersign.v1.CancelFlowResponse
+	56,  // 198: countersign.v1.Store.GetFlowStatus:output_type -> countersign.v1.FlowStatus
+	58,  // 199: countersign.v1.Store.GetFlowState:output_type -> countersign.v1.FlowState
+	60,  // 200: countersign.v1.Store.GetFlowResult:output_type -> countersign.v1.FlowResult
+	63,  // 201: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
+	69,  // 202: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
+	72,  // 203: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
+	76,  // 204: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	76,  // 205: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	78,  // 206: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
+	176, // [176:207] is the sub-list for method output_type
+	145, // [145:176] is the sub-list for method input_type
+	145, // [145:145] is the sub-list for extension type_name
+	145, // [145:145] is the sub-list for extension extendee
+	0,   // [0:145] is the sub-list for field type_name
 }
 
 func init() { file_countersign_v1_store_proto_init() }
@@ -9089,11 +9218,11 @@ func file_countersign_v1_store_proto_init() {
 	if File_countersign_v1_store_proto != nil {
 		return
 	}
-	file_countersign_v1_store_proto_msgTypes[64].OneofWrappers = []any{
+	file_countersign_v1_store_proto_msgTypes[66].OneofWrappers = []any{
 		(*ConcurrencyScope_Seen)(nil),
 		(*ConcurrencyScope_NoneYet)(nil),
 	}
-	file_countersign_v1_store_proto_msgTypes[78].OneofWrappers = []any{
+	file_countersign_v1_store_proto_msgTypes[80].OneofWrappers = []any{
 		(*Error_Unauthenticated)(nil),
 		(*Error_Denied_)(nil),
 		(*Error_Unsupported_)(nil),
@@ -9132,7 +9261,7 @@ func file_countersign_v1_store_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_countersign_v1_store_proto_rawDesc), len(file_countersign_v1_store_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   104,
+			NumMessages:   106,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -16,14 +16,14 @@ from ._connection import LONGEST_WAIT, Connection, Reply, Request
 from ._errors import CountersignError, FlowError, RefusedError, RetryableError, UnknownOutcomeError
 from ._link import backoff
 from ._record import FLOW_PREFIX, Recorded, RecordOptions, new_request, random_id
-from ._status import JobStatus, decode_status
+from ._status import FlowState, JobStatus, decode_status
 from ._values import Key, Seconds, scope, seconds, text, to_json
 from .v1 import store_pb as pb
 from .v1.store_connect import StoreClient, StoreClientSync
 
 _CALL_TIMEOUT = 10.0
 _STORED_ID = re.compile("[0-9a-f]{64}")
-_NEVER_EMPTY = (pb.RecordOccurrenceResponse, pb.RecordOccurrencesResponse, pb.Occurrence, pb.Settled)
+_NEVER_EMPTY = (pb.RecordOccurrenceResponse, pb.RecordOccurrencesResponse, pb.Occurrence, pb.Settled, pb.FlowState)
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -106,6 +106,12 @@ class _Calls:
         """Makes a flow undo its steps, and does not wait for that."""
         request = pb.CancelFlowRequest(scope=self._scope_of(tenant), flow=flow, flow_id=text("flow_id", flow_id), reason=reason)
         await self._call(request, pb.CancelFlowResponse)
+
+    async def _read_flow(self, flow: str, flow_id: Key, *, tenant: Key = None) -> FlowState:
+        """Returns whether a flow is running, is stuck or has ended, without waiting."""
+        request = pb.GetFlowStateRequest(scope=self._scope_of(tenant), flow=flow, flow_id=text("flow_id", flow_id))
+        reply = await self._call(request, pb.FlowState)
+        return FlowState(state=cast("Any", reply.state), reason=reply.reason)
 
     async def _wait_for_flow(self, flow: str, flow_id: Key, *, timeout: Seconds | None = None, tenant: Key = None) -> Any:
         """Returns a flow's result as decoded JSON. Raises `FlowError` if it ends without one, and `TimeoutError`."""
@@ -215,6 +221,7 @@ class Client(_Calls):
     start_flow = _blocking(_Calls._start_flow)
     signal_flow = _blocking(_Calls._signal_flow)
     cancel_flow = _blocking(_Calls._cancel_flow)
+    read_flow = _blocking(_Calls._read_flow)
     wait_for_flow = _blocking(_Calls._wait_for_flow)
 
     @property
@@ -239,6 +246,7 @@ class AsyncClient(_Calls):
     start_flow = _Calls._start_flow
     signal_flow = _Calls._signal_flow
     cancel_flow = _Calls._cancel_flow
+    read_flow = _Calls._read_flow
     wait_for_flow = _Calls._wait_for_flow
 
     @property

@@ -55,3 +55,14 @@ def decode_status(job: pb.Occurrence) -> JobStatus:
 
 def _to_datetime(time: Timestamp | None) -> datetime | None:
     return None if time is None else time.to_datetime()
+
+
+@dataclass(frozen=True, kw_only=True)
+class FlowState:
+    """Whether a flow has ended, and whether it needs an operator."""
+
+    state: Literal["running", "stuck", "completed", "failed", "cancelled"]
+    """A stuck flow is held, has a call in doubt that waits for an operator, or waits for such a flow. It can still go on."""
+
+    reason: str
+    """Why it is stuck, has failed or was cancelled. It can quote your errors, so it is not for customers."""

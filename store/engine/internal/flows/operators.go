@@ -3,10 +3,13 @@ package flows
 import (
 	"context"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -79,6 +82,9 @@ func (c Change) decide(b *batch) error {
 		b.notify(EndNotice(f.id))
 	case Retried:
 		b.changeHead(f).Retries++
+		if c.Job.State == occurrence.InProgress {
+			f.head.RetriedIn = c.Job.Epoch
+		}
 	case Woken:
 		b.endSleep(f)
 	}
@@ -109,6 +115,28 @@ func (b *batch) endSleep(f *openFlow) {
 		step.At = b.now
 		b.putStep(f, step)
 	}
+}
+
+// LogRetry implements [flowstore.Store].
+func (s *flowStore) LogRetry(ctx context.Context, flow flowstore.Ref, operator, reason string) error {
+	act := occurrence.RetryQuarantined{Scope: flow.Scope, ID: flow.Job(), Operator: operator, Reason: reason}
+	if err := txn.CheckCall(ctx, false, act.Check()); err != nil {
+		return err
+	}
+	return s.execute(ctx, &request{operation: loggedRetry(act), scope: act.Scope, job: act.ID})
+}
+
+type loggedRetry occurrence.RetryQuarantined
+
+func (r loggedRetry) ask(b *batch) { b.open(r.Scope, r.ID, 0) }
+
+func (r loggedRetry) decide(b *batch) error {
+	if b.byID[r.ID].exists() {
+		subject := countersign.NewSubject(countersign.JobSubject, r.ID)
+		b.acts = append(b.acts, acts.Record(b.now, r.Operator, r.Reason, "retry", subject))
+		b.hasWrites = true
+	}
+	return nil
 }
 
 // IsFlow reports whether a job is a flow.

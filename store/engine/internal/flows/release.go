@@ -40,6 +40,9 @@ func (b *batch) release(f *openFlow, r flowstore.Release, step *flowstore.Step) 
 		return
 	case r.End != nil, r.Continue != nil, hasMissedCancel, hasMissedSignal:
 		b.wait(f, b.now, "", r)
+	case r.IsHeld && f.head.RetriedIn == f.job.Epoch: // the next run holds it again, if this one knew of the retry
+		r.Error = ""
+		b.wait(f, b.now, "", r)
 	case r.IsHeld:
 		b.hold(f, r)
 	case r.IsSleep:
@@ -49,7 +52,7 @@ func (b *batch) release(f *openFlow, r flowstore.Release, step *flowstore.Step) 
 	case r.Signal != "":
 		b.waitFor(f, cmp.Or(step.Until, b.now.Add(longestWait)), flowstore.Waiting{Signal: r.Signal}, r)
 	case len(r.Children) > 0:
-		b.waitForChildren(f, r)
+		b.waitForChildren(f, r, step)
 	default:
 		b.wait(f, b.now.Add(min(r.Delay, longestWait)), r.For, r)
 	}

@@ -141,11 +141,17 @@ func isGivenWithoutWinner(step flowstore.Step) bool {
 	return step.Outcome.Operator != "" && step.Outcome.Winner == flowstore.Source{}
 }
 
-// checkWinners verifies that each First which has a result has got it from a signal or from a child.
+// checkWinners verifies that each First which has a result has got it from a signal or from a child, and that each
+// wait for children which has an error is an All with a failed child.
 func checkWinners(h flowstore.History) string {
 	hasChildEnded := map[string]bool{}
+	hasChildFailed := false
 	for _, step := range h.Steps { // a child comes before the First that waits for it
 		hasChildEnded[step.Name] = step.Child != nil && step.Outcome != nil
+		hasChildFailed = hasChildFailed || (step.Child != nil && step.HasFailed())
+		if step.Kind == flowstore.KindWait && step.HasFailed() && (!step.EndsAtFailure || !hasChildFailed) {
+			return fmt.Sprintf("step %q has an error that is not that of a child in an All", step.Name)
+		}
 		if step.Kind != flowstore.KindFirst || step.Outcome == nil || isGivenWithoutWinner(step) {
 			continue
 		}
@@ -269,6 +275,10 @@ func checkWait(job queuerules.Item, h flowstore.History) string {
 	}
 	if h.Wait.Missing < open || h.Wait.Missing > open+given {
 		return "it waits for another number of children than it counts"
+	}
+	isOpenAll := func(step flowstore.Step) bool { return step.EndsAtFailure && step.Outcome == nil }
+	if h.Wait.EndsAtFailure && !slices.ContainsFunc(h.Steps, isOpenAll) {
+		return "it waits for all of its children, and its step is missing"
 	}
 	return ""
 }

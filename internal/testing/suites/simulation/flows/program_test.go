@@ -81,6 +81,11 @@ func (s statement) hasEffect() bool { return slices.Contains(effectKinds, s.kind
 
 func (s statement) isSkippedIn(round int) bool { return s.skippedIn&(1<<round) != 0 }
 
+// isAll reports whether an All starts the statement's children and waits for them.
+func (s statement) isAll() bool {
+	return s.kind == childrenKind && !s.isDetached && !s.isRaced && s.id%2 == 0
+}
+
 func (s statement) isFirst() bool { return s.kind == firstKind || s.isRaced }
 
 func (s statement) String() string {

@@ -83,6 +83,11 @@ func (w *world) checkStatus(unfinished []*flowBooks) {
 }
 
 func (w *world) checkWaitForChildren(b *flowBooks, history flowstore.History) {
+	for _, step := range history.Steps {
+		if history.Wait.EndsAtFailure && step.HasFailed() && step.Child != nil && step.Child.AwaitedIn == history.Wait.Epoch {
+			w.fail("%s sleeps through the failure of the child %q", b.current(), step.Name)
+		}
+	}
 	hasUnfinished := false
 	for _, child := range w.childrenOf(b.current()) {
 		if !child.job.EndedAt.IsZero() {

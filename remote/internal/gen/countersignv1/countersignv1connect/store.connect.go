@@ -105,6 +105,8 @@ const (
 	StoreCancelFlowProcedure = "/countersign.v1.Store/CancelFlow"
 	// StoreGetFlowStatusProcedure is the procedure name of the Store's GetFlowStatus RPC.
 	StoreGetFlowStatusProcedure = "/countersign.v1.Store/GetFlowStatus"
+	// StoreGetFlowStateProcedure is the procedure name of the Store's GetFlowState RPC.
+	StoreGetFlowStateProcedure = "/countersign.v1.Store/GetFlowState"
 	// StoreGetFlowResultProcedure is the procedure name of the Store's GetFlowResult RPC.
 	StoreGetFlowResultProcedure = "/countersign.v1.Store/GetFlowResult"
 	// StoreRegisterEventTypesProcedure is the procedure name of the Store's RegisterEventTypes RPC.
@@ -281,6 +283,13 @@ var (
 			StreamType: connect.StreamTypeUnary,
 			Schema:     countersignv1.File_countersign_v1_store_proto.Services().ByName("Store").Methods().ByName("GetFlowStatus"),
 			Procedure:  StoreGetFlowStatusProcedure,
+		}
+	})
+	storeGetFlowStateSpec = sync.OnceValue(func() connect.Spec {
+		return connect.Spec{
+			StreamType: connect.StreamTypeUnary,
+			Schema:     countersignv1.File_countersign_v1_store_proto.Services().ByName("Store").Methods().ByName("GetFlowState"),
+			Procedure:  StoreGetFlowStateProcedure,
 		}
 	})
 	storeGetFlowResultSpec = sync.OnceValue(func() connect.Spec {
@@ -474,6 +483,11 @@ type StoreClient interface {
 	//
 	// Right: read-flows.
 	GetFlowStatus(context.Context, *countersignv1.GetFlowStatusRequest) (*countersignv1.FlowStatus, error)
+	// GetFlowState says whether a flow is running, is stuck or has ended. For a flow that waits for children,
+	// it reads each of them. Among its errors are unknown_flow and flow_gone.
+	//
+	// Right: read-flows.
+	GetFlowState(context.Context, *countersignv1.GetFlowStateRequest) (*countersignv1.FlowState, error)
 	// GetFlowResult says whether a flow has ended, and how. It can wait for the end. Among its errors are
 	// unknown_flow and flow_gone.
 	//
@@ -696,6 +710,11 @@ type StoreHandler interface {
 	//
 	// Right: read-flows.
 	GetFlowStatus(context.Context, *countersignv1.GetFlowStatusRequest) (*countersignv1.FlowStatus, error)
+	// GetFlowState says whether a flow is running, is stuck or has ended. For a flow that waits for children,
+	// it reads each of them. Among its errors are unknown_flow and flow_gone.
+	//
+	// Right: read-flows.
+	GetFlowState(context.Context, *countersignv1.GetFlowStateRequest) (*countersignv1.FlowState, error)
 	// GetFlowResult says whether a flow has ended, and how. It can wait for the end. Among its errors are
 	// unknown_flow and flow_gone.
 	//
@@ -759,6 +778,7 @@ func RegisterStoreHandler(server *connect.Server, svc StoreHandler) {
 		connect.Method{Spec: storeSignalFlowSpec(), Handler: adapter.signalFlow},
 		connect.Method{Spec: storeCancelFlowSpec(), Handler: adapter.cancelFlow},
 		connect.Method{Spec: storeGetFlowStatusSpec(), Handler: adapter.getFlowStatus},
+		connect.Method{Spec: storeGetFlowStateSpec(), Handler: adapter.getFlowState},
 		connect.Method{Spec: storeGetFlowResultSpec(), Handler: adapter.getFlowResult},
 		connect.Method{Spec: storeRegisterEventTypesSpec(), Handler: adapter.registerEventTypes},
 		connect.Method{Spec: storeAppendEventsSpec(), Handler: adapter.appendEvents},
@@ -892,6 +912,10 @@ func (UnimplementedStoreHandler) CancelFlow(context.Context, *countersignv1.Canc
 
 func (UnimplementedStoreHandler) GetFlowStatus(context.Context, *countersignv1.GetFlowStatusRequest) (*countersignv1.FlowStatus, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.GetFlowStatus is not implemented")
+}
+
+func (UnimplementedStoreHandler) GetFlowState(context.Context, *countersignv1.GetFlowStateRequest) (*countersignv1.FlowState, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.GetFlowState is not implemented")
 }
 
 func (UnimplementedStoreHandler) GetFlowResult(context.Context, *countersignv1.GetFlowResultRequest) (*countersignv1.FlowResult, error) {
@@ -1105,6 +1129,14 @@ func (c *storeClient) CancelFlow(ctx context.Context, req *countersignv1.CancelF
 func (c *storeClient) GetFlowStatus(ctx context.Context, req *countersignv1.GetFlowStatusRequest) (*countersignv1.FlowStatus, error) {
 	var res countersignv1.FlowStatus
 	if err := c.client.CallUnary(ctx, storeGetFlowStatusSpec(), req, &res); err != nil {
+		return nil, err
+	}
+	return &res, nil
+}
+
+func (c *storeClient) GetFlowState(ctx context.Context, req *countersignv1.GetFlowStateRequest) (*countersignv1.FlowState, error) {
+	var res countersignv1.FlowState
+	if err := c.client.CallUnary(ctx, storeGetFlowStateSpec(), req, &res); err != nil {
 		return nil, err
 	}
 	return &res, nil
@@ -1430,6 +1462,18 @@ func (h storeHandler) getFlowStatus(ctx context.Context, _ connect.Spec, stream 
 		return err
 	}
 	res, err := h.svc.GetFlowStatus(ctx, &req)
+	if err != nil {
+		return err
+	}
+	return stream.Send(res)
+}
+
+func (h storeHandler) getFlowState(ctx context.Context, _ connect.Spec, stream connect.ServerStream) error {
+	var req countersignv1.GetFlowStateRequest
+	if err := stream.Receive(&req); err != nil {
+		return err
+	}
+	res, err := h.svc.GetFlowState(ctx, &req)
 	if err != nil {
 		return err
 	}

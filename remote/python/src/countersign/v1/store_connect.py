@@ -19,7 +19,7 @@ from connectrpc.server import ConnectASGIApplication, ConnectWSGIApplication, DE
 from protobuf import DescService
 
 from . import store_pb
-from .store_pb import AppendEventsRequest, AppendEventsResponse, AttendRequest, AttendResponse, CancelFlowRequest, CancelFlowResponse, CancelOccurrenceRequest, ClaimOccurrencesRequest, ClaimOccurrencesResponse, CompleteOccurrenceRequest, CompleteOccurrencesRequest, CompleteOccurrencesResponse, ConfigureLimitKeyRequest, ConfigureLimitKeyResponse, FailOccurrenceRequest, FlowResult, FlowStatus, GetEffectReceiptRequest, GetFlowResultRequest, GetFlowStatusRequest, GetOccurrenceRequest, ListLeasesRequest, ListLeasesResponse, ListReceiptsRequest, ListReceiptsResponse, ObserveOccurrencesRequest, Occurrence, ReadCapabilitiesRequest, ReadCapabilitiesResponse, ReadEventsRequest, ReadEventsResponse, ReadTriggersRequest, ReadTriggersResponse, ReceiptResult, RecordEffectReceiptRequest, RecordOccurrenceRequest, RecordOccurrenceResponse, RecordOccurrencesRequest, RecordOccurrencesResponse, RegisterEventTypesRequest, RegisterEventTypesResponse, RegisterTriggersRequest, RegisterTriggersResponse, ReleaseOccurrenceRequest, RemoveScheduleRequest, RemoveScheduleResponse, RenewOccurrenceLeaseRequest, RetryQuarantinedOccurrenceRequest, SetScheduleRequest, SetScheduleResponse, Settled, SignalFlowRequest, SignalFlowResponse, Snapshot
+from .store_pb import AppendEventsRequest, AppendEventsResponse, AttendRequest, AttendResponse, CancelFlowRequest, CancelFlowResponse, CancelOccurrenceRequest, ClaimOccurrencesRequest, ClaimOccurrencesResponse, CompleteOccurrenceRequest, CompleteOccurrencesRequest, CompleteOccurrencesResponse, ConfigureLimitKeyRequest, ConfigureLimitKeyResponse, FailOccurrenceRequest, FlowResult, FlowState, FlowStatus, GetEffectReceiptRequest, GetFlowResultRequest, GetFlowStateRequest, GetFlowStatusRequest, GetOccurrenceRequest, ListLeasesRequest, ListLeasesResponse, ListReceiptsRequest, ListReceiptsResponse, ObserveOccurrencesRequest, Occurrence, ReadCapabilitiesRequest, ReadCapabilitiesResponse, ReadEventsRequest, ReadEventsResponse, ReadTriggersRequest, ReadTriggersResponse, ReceiptResult, RecordEffectReceiptRequest, RecordOccurrenceRequest, RecordOccurrenceResponse, RecordOccurrencesRequest, RecordOccurrencesResponse, RegisterEventTypesRequest, RegisterEventTypesResponse, RegisterTriggersRequest, RegisterTriggersResponse, ReleaseOccurrenceRequest, RemoveScheduleRequest, RemoveScheduleResponse, RenewOccurrenceLeaseRequest, RetryQuarantinedOccurrenceRequest, SetScheduleRequest, SetScheduleResponse, Settled, SignalFlowRequest, SignalFlowResponse, Snapshot
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping
@@ -262,6 +262,15 @@ class Store(Protocol):
         """
         GetFlowStatus returns the status that a flow has stored last. Among its errors are unknown_flow and
         flow_gone.
+
+        Right: read-flows.
+        """
+        raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
+
+    async def get_flow_state(self, request: GetFlowStateRequest, ctx: RequestContext[GetFlowStateRequest, FlowState], /) -> FlowState:
+        """
+        GetFlowState says whether a flow is running, is stuck or has ended. For a flow that waits for children,
+        it reads each of them. Among its errors are unknown_flow and flow_gone.
 
         Right: read-flows.
         """
@@ -599,6 +608,17 @@ class StoreASGIApplication(ConnectASGIApplication[Store]):
                         stream_type=StreamType.UNARY,
                     ),
                     function=svc.get_flow_status,
+                ),
+                "/countersign.v1.Store/GetFlowState": Endpoint.unary(
+                    method=MethodInfo(
+                        name="GetFlowState",
+                        service_name="countersign.v1.Store",
+                        input=GetFlowStateRequest,
+                        output=FlowState,
+                        idempotency_level=IdempotencyLevel.UNKNOWN,
+                        stream_type=StreamType.UNARY,
+                    ),
+                    function=svc.get_flow_state,
                 ),
                 "/countersign.v1.Store/GetFlowResult": Endpoint.unary(
                     method=MethodInfo(
@@ -1318,6 +1338,32 @@ class StoreClient(ConnectClient):
             headers=headers,
             timeout_ms=timeout_ms,
         )
+    async def get_flow_state(
+        self,
+        request: GetFlowStateRequest,
+        *,
+        headers: Headers | Mapping[str, str] | None = None, 
+        timeout_ms: int | None = None,
+    ) -> FlowState:
+        """
+        GetFlowState says whether a flow is running, is stuck or has ended. For a flow that waits for children,
+        it reads each of them. Among its errors are unknown_flow and flow_gone.
+
+        Right: read-flows.
+        """
+        return await self.execute_unary(
+            request=request,
+            method=MethodInfo(
+                name="GetFlowState",
+                service_name="countersign.v1.Store",
+                input=GetFlowStateRequest,
+                output=FlowState,
+                idempotency_level=IdempotencyLevel.UNKNOWN,
+                stream_type=StreamType.UNARY,
+            ),
+            headers=headers,
+            timeout_ms=timeout_ms,
+        )
     async def get_flow_result(
         self,
         request: GetFlowResultRequest,
@@ -1737,6 +1783,15 @@ class StoreSync(Protocol):
         """
         raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
 
+    def get_flow_state(self, request: GetFlowStateRequest, ctx: RequestContext[GetFlowStateRequest, FlowState], /) -> FlowState:
+        """
+        GetFlowState says whether a flow is running, is stuck or has ended. For a flow that waits for children,
+        it reads each of them. Among its errors are unknown_flow and flow_gone.
+
+        Right: read-flows.
+        """
+        raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
+
     def get_flow_result(self, request: GetFlowResultRequest, ctx: RequestContext[GetFlowResultRequest, FlowResult], /) -> FlowResult:
         """
         GetFlowResult says whether a flow has ended, and how. It can wait for the end. Among its errors are
@@ -2067,6 +2122,17 @@ class StoreWSGIApplication(ConnectWSGIApplication):
                         stream_type=StreamType.UNARY,
                     ),
                     function=service.get_flow_status,
+                ),
+                "/countersign.v1.Store/GetFlowState": EndpointSync.unary(
+                    method=MethodInfo(
+                        name="GetFlowState",
+                        service_name="countersign.v1.Store",
+                        input=GetFlowStateRequest,
+                        output=FlowState,
+                        idempotency_level=IdempotencyLevel.UNKNOWN,
+                        stream_type=StreamType.UNARY,
+                    ),
+                    function=service.get_flow_state,
                 ),
                 "/countersign.v1.Store/GetFlowResult": EndpointSync.unary(
                     method=MethodInfo(
@@ -2780,6 +2846,32 @@ class StoreClientSync(ConnectClientSync):
                 service_name="countersign.v1.Store",
                 input=GetFlowStatusRequest,
                 output=FlowStatus,
+                idempotency_level=IdempotencyLevel.UNKNOWN,
+                stream_type=StreamType.UNARY,
+            ),
+            headers=headers,
+            timeout_ms=timeout_ms,
+        )
+    def get_flow_state(
+        self,
+        request: GetFlowStateRequest,
+        *,
+        headers: Headers | Mapping[str, str] | None = None, 
+        timeout_ms: int | None = None,
+    ) -> FlowState:
+        """
+        GetFlowState says whether a flow is running, is stuck or has ended. For a flow that waits for children,
+        it reads each of them. Among its errors are unknown_flow and flow_gone.
+
+        Right: read-flows.
+        """
+        return self.execute_unary(
+            request=request,
+            method=MethodInfo(
+                name="GetFlowState",
+                service_name="countersign.v1.Store",
+                input=GetFlowStateRequest,
+                output=FlowState,
                 idempotency_level=IdempotencyLevel.UNKNOWN,
                 stream_type=StreamType.UNARY,
             ),
