@@ -59,6 +59,11 @@ func InvoicePaid(invoice int) flow.Signal[struct{}] {
 	return flow.NewSignal[struct{}](fmt.Sprint("invoice-paid-", invoice))
 }
 
+// renew charges the card and moves the date. If the card is declined, it waits for the customer to pay that invoice.
+//
+// chargeCard sends the invoice as its idempotency key, and findPayment asks whether that invoice is paid, by card or by
+// hand. Each retry of a declined card needs a new key, such as invoice + "/2". If two tenants can use the same flow id,
+// add the tenant to the invoice.
 func (b Billing) renew(f *flow.Run, s State) (State, error) {
 	s.Months++
 	invoice := f.ID() + "/" + s.Renews.Format(time.DateOnly) // the same in whichever round

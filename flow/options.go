@@ -34,6 +34,9 @@ var (
 
 	// Optional is for a step that the flow can do without: see [ErrAttemptsUsedUp]. A [Step] that has an undo or is irreversible can't be
 	// optional.
+	//
+	// A result that is too large or can't be encoded still holds the flow, because the step has had its effect. Only an
+	// optional [Tx] or an optional [Repeatable] step gets ErrAttemptsUsedUp instead.
 	Optional Option = func(s *settings) { s.isOptional = true }
 
 	// Repeatable is for a [Step] that only reads. It saves a commit, and lets an [Optional] step be given up if its

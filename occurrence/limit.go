@@ -75,7 +75,7 @@ func (l *Limit) GobDecode(data []byte) error {
 // and had no effect, unless reason is a timeout. If the job's kind does not list the limit, only the job waits: the worker logs an
 // error, and stores it as the job's LastError.
 //
-// If a limit without keys still throttles a flow.Step ten minutes after the step was first sent, the flow counts as
+// If a limit without keys throttles a flow.Step twice in a row, ten minutes after its first attempt, the flow counts as
 // failing, with reason in its LastError. The step still uses no attempt. Other kinds of steps and repeatable steps
 // never count as failing for a throttle, and a job does only after [MaxPostponements].
 func (l *Limit) Throttled(delay time.Duration, reason error) error {

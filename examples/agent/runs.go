@@ -70,7 +70,8 @@ func (s *service) stop(ctx context.Context, run string) error {
 	})
 }
 
-// begin counts the turn in the run's row. It returns the run's id for its undo, markStopped.
+// begin counts the turn in the run's row. It returns the run's id for its undo, markStopped. That marks the row if
+// the agent fails, or if an operator cancels it during a turn.
 func (t Turn) begin(ctx context.Context, tx *sqlite.Tx) (string, error) {
 	_, err := tx.SQL.ExecContext(ctx, "UPDATE runs SET turn = ? WHERE id = ?", t.Number, t.Run)
 	return t.Run, err

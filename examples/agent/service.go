@@ -71,7 +71,8 @@ func newService(ctx context.Context, db *sqlite.Store, api client, role app.Role
 
 // newAdminServer returns the server for your monitoring. Keep its port inside your own network.
 //
-// JobAge outlasts one page of documents at the model's concurrency, if each call takes its whole timeout.
+// JobAge outlasts one page of documents at the model's concurrency, if each call takes its whole timeout. The default
+// would report a child that has waited ten minutes for the limit. Raise it if several pipelines run at once.
 // FailedFlowsInARow reports a refusal of every request that errors.go takes for final.
 func (s *service) newAdminServer(address string) *http.Server {
 	limits := observe.Limits{JobAge: 30 * time.Minute, FailedFlowsInARow: 10}

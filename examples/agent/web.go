@@ -71,6 +71,7 @@ func (s *service) serveStart(w http.ResponseWriter, r *http.Request, run string)
 
 // serveEvents streams a run's progress as server-sent events: first all messages, and then those of the current turn
 // whenever they change. It reads the database, because the agent can run in another process.
+// A browser reconnects by itself.
 func (s *service) serveEvents(w http.ResponseWriter, r *http.Request, run string, shutdown <-chan struct{}) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("Cache-Control", "no-store")

@@ -1,4 +1,4 @@
-package snippets_test
+package flow_test
 
 import (
 	"context"
@@ -9,32 +9,24 @@ import (
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/harness/recipe"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-// A chatBot makes its idempotency keys from the ids of messages.
-type chatBot struct{ books *recipe.Books }
-
-func (b chatBot) answer(m ChatMessage) func(context.Context, string) (struct{}, error) {
-	return b.post("answer "+m.ID, "answer/"+m.ID)
-}
-
-func (b chatBot) summarise(lastID string) func(context.Context, string) (struct{}, error) {
-	return b.post("summary", "summary/"+lastID)
-}
-
-func (b chatBot) post(entry, key string) func(context.Context, string) (struct{}, error) {
-	return func(context.Context, string) (struct{}, error) {
-		b.books.AddOnce(entry, key)
-		return struct{}{}, nil
-	}
+func botOf(p *recipe.Process) chatBot {
+	return chatBot{func(text, key string) { p.Books.AddOnce(text, key) }}
 }
 
 func chatMessage(id string) recipe.Message {
 	return func(ctx context.Context, p *recipe.Process, sentAt time.Time) error {
-		return retryUnlessSettled(signalWithStart(ctx, p.DB, ChatMessage{ID: id, Customer: "ann", SentAt: sentAt}))
+		err := signalWithStart(ctx, p.DB, ChatMessage{ID: id, Customer: "ann", SentAt: sentAt})
+		if once.AckSafe(err) || once.IsDeadLetter(err) {
+			return nil
+		}
+		return err
 	}
 }
 
@@ -42,7 +34,7 @@ func chatMessage(id string) recipe.Message {
 func newChatRecipe() recipe.Recipe {
 	return recipe.Recipe{
 		Deploy: func(p *recipe.Process) error {
-			handleChats(p.Service.Worker, chatBot{p.Books})
+			handleChats(p.Service.Worker, botOf(p))
 			return nil
 		},
 		Old: func(*recipe.Process) error { return nil }, // sends, but has no handler yet
@@ -56,12 +48,16 @@ func newChatRecipe() recipe.Recipe {
 	}
 }
 
-func TestRecipeSignalWithStart(t *testing.T) { newChatRecipe().Check(t) }
+func TestRecipeSignalWithStart(t *testing.T) {
+	tier.Slow(t)
+	newChatRecipe().Check(t)
+}
 
 func TestRecipeMistakeSignalledFlowEnds(t *testing.T) {
+	tier.Slow(t)
 	r := newChatRecipe()
 	r.Deploy = func(p *recipe.Process) error {
-		bot := chatBot{p.Books}
+		bot := botOf(p)
 		Chat.Handle(p.Service.Worker, func(f *flow.Run, c Conversation) (struct{}, error) {
 			m, err := Said.Await(f, "message", recipe.Day)
 			if errors.Is(err, flow.ErrTimeout) {
