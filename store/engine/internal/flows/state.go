@@ -21,7 +21,7 @@ import (
 )
 
 var (
-	stateOfJob = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase at idempotency_id epoch last_error acts"))
+	stateOfJob = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase at idempotency_id epoch last_error ended_at acts"))
 	callByKey  = table.NewQuery(schema.EvidenceTable, "message_key", "", table.Confirmed)
 )
 
