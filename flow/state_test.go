@@ -143,3 +143,24 @@ func TestHeldFlowIsStuckDuringAReplayUntilThatGetsFurther(t *testing.T) {
 	}), time.Minute)
 	w.requireResult("encoded")
 }
+
+func BenchmarkReadOfAParent(b *testing.B) {
+	for _, children := range []int{3, 3_000} {
+		b.Run(fmt.Sprint(children), func(b *testing.B) {
+			keys := make([]string, children)
+			for i := range keys {
+				keys[i] = fmt.Sprint(i)
+			}
+			db := memory.New()
+			worker := newQuietWorker(db)
+			checkout.Handle(worker, allOf(keys...))
+			ref, err := checkout.Start(b.Context(), db, "", nil)
+			require.NoError(b, err)
+			runDueFlows(b.Context(), worker)
+			for b.Loop() {
+				_, _, err := ref.Read(b.Context(), db)
+				require.NoError(b, err)
+			}
+		})
+	}
+}
