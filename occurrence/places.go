@@ -62,7 +62,7 @@ type crowding struct {
 	warnedAt  time.Time
 }
 
-// afterOrdinaryClaim is step 4. Only such a claim can take the last ordinary place, so step 1 counts from here.
+// afterOrdinaryClaim is step 4. If it has taken the last ordinary place, step 1 counts from here.
 func (c *crowding) afterOrdinaryClaim(hasFilled bool, began time.Time) {
 	now := time.Now()
 	staysFull := c.isFull && hasFilled && now.Sub(began) < longestRefill
@@ -77,6 +77,14 @@ func (c *crowding) afterOrdinaryClaim(hasFilled bool, began time.Time) {
 	if earliest := c.lookedAt.Add(firstExtraPause); earliest.After(c.nextLook) { // short jobs beside those that hang must not double the claims
 		c.nextLook = earliest
 	}
+}
+
+// afterIntake says that jobs of the [intake] have taken the last ordinary place while a claim waited.
+func (c *crowding) afterIntake(at time.Time) {
+	c.isFull = true
+	c.fullSince = at
+	c.takenAt = at
+	c.nextLook = at.Add(crowdedAfter)
 }
 
 func (c *crowding) afterExtraClaim(hasFound bool) {

@@ -10,7 +10,11 @@ import (
 // stop waits for the handlers, and then ends their contexts.
 func (r *run) stop() error {
 	var recovering sync.WaitGroup // beside the handlers, which can take longer than a lost lease lasts
-	recovering.Go(func() { r.recovery.Finish(r.ctx, r.o.Logger) })
+	recovering.Go(func() {
+		r.intake.close()
+		r.intake.passDoubt(r.ctx)
+		r.recovery.Finish(r.ctx, r.o.Logger)
+	})
 	defer recovering.Wait()
 	if r.wait(r.o.StopTimeout) {
 		return nil

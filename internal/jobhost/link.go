@@ -118,5 +118,11 @@ func (l *Link) Start(job Job) (done func()) {
 	return func() { l.host.Load().finish(risk) }
 }
 
+// Enter counts an ordinary job that no claim has admitted, unless it may not run now. Call done when its outcome is stored.
+func (l *Link) Enter() (done func(), ok bool) {
+	host := l.host.Load()
+	return func() { host.finish(isolation.Ordinary) }, host.enter(isolation.Ordinary, 0)
+}
+
 // IsExclusive reports whether no ordinary job is admitted now, so that a search for one is in vain.
 func (l *Link) IsExclusive() bool { return l != nil && l.host.Load().isExclusive() }

@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/flowstore"
+	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/internal/messagelock"
@@ -112,6 +113,9 @@ func (*txPort) Workers() registry.Workers      { return nil }
 func (*txPort) Processes() registry.Processes  { return nil }
 func (*txPort) IsTx() bool                     { return true }
 func (p *txPort) Savepoints() *savepoint.Stack { return p.savepoints }
+
+// Leases is for [handlertx.LeasesOf].
+func (p *txPort) Leases() handlertx.Leases { return jobs.TxLeases{Queues: p.queues} }
 
 // LockMessages implements [messagelock.Port].
 func (p *txPort) LockMessages(ctx context.Context, req messagelock.Request) ([]once.Record, error) {

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/internal/deferred"
@@ -41,6 +42,7 @@ type bodyRun struct {
 	isMessageLocked bool             // another transaction has an advisory lock that this one tried to take, and still needs
 	hasWaived       bool             // see [transaction.WaiveReservation]
 
+	leases   handlertx.Leases
 	rerun    deferred.Rerun
 	assumed  []deferred.Assumption // by its deferred inserts
 	verdicts []*deferred.Duplicate // of those inserts, in their order; nil once the verdict is known

@@ -66,7 +66,7 @@ func (d SQLStore) attemptOnAnyDriver(ctx context.Context, pooled *sql.Conn, runs
 	return s.runBody(ctx, conn, t, bodySteps{
 		body: func(ctx context.Context) error {
 			defer t.end()
-			err := body(ctx, &SQLTx{Tx: t, SQL: tx.Tx})
+			err := t.sealAfter(ctx, body(ctx, &SQLTx{Tx: t, SQL: tx.Tx}))
 			t.end()
 			found := conn.inspect(ctx) // runBody asks for what it has noted
 			if err == nil && isBadConn(found) {

@@ -145,7 +145,7 @@ func (r *sqlRun) call(ctx context.Context, body func(context.Context, *SQLTx) er
 		t.end()
 		r.lock.do(func() { t.body.fuse.disarm(r.buffer.conn) })
 	}()
-	return body(ctx, &SQLTx{Tx: t, SQL: r.tx, savepointCarrier: handlertx.CarrySavepoints(r)})
+	return t.sealAfter(ctx, body(ctx, &SQLTx{Tx: t, SQL: r.tx, savepointCarrier: handlertx.CarrySavepoints(r)}))
 }
 
 // commit is the step of [bodySteps].

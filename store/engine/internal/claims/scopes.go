@@ -33,7 +33,7 @@ func (cl *Claimer) stateOf(scope countersign.Scope) *scopeState {
 // SourceOf returns what the searches of a scope read and remember.
 func (cl *Claimer) SourceOf(scope countersign.Scope) search.Source {
 	state := cl.stateOf(scope)
-	return search.Source{Handle: cl.handle, Limits: &cl.cache.limits, State: state.search, Observer: cl.tasksOf(state)}
+	return search.Source{Handle: cl.handle, Limits: &cl.cache.limits, Kinds: cl.OpenKinds(), State: state.search, Observer: cl.tasksOf(state)}
 }
 
 func (cl *Claimer) tasksOf(state *scopeState) maintenance.Jobs {

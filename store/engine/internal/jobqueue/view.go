@@ -44,7 +44,8 @@ func (v View) hasSameKeys(other View) bool {
 // isEventStore reports whether a scope stands for all queues of its event store.
 func isEventStore(scope countersign.Scope) bool { return !scope.Application && scope.Namespace == "" }
 
-func covers(scope, queue countersign.Scope) bool {
+// Covers reports whether a queue belongs to a scope.
+func Covers(scope, queue countersign.Scope) bool {
 	return scope == queue || (isEventStore(scope) && scope.EventStore == queue.EventStore)
 }
 
@@ -180,6 +181,6 @@ func ScopesOf(ctx context.Context, db driver.Reader, scope countersign.Scope, ke
 		return nil, err
 	}
 	scopes := ScopesByKey(queues)
-	maps.DeleteFunc(scopes, func(_ int64, queue countersign.Scope) bool { return !covers(scope, queue) })
+	maps.DeleteFunc(scopes, func(_ int64, queue countersign.Scope) bool { return !Covers(scope, queue) })
 	return scopes, nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"sync"
+	"sync/atomic"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonschema"
@@ -29,7 +30,8 @@ type Cache struct {
 	firstID  string
 	otherIDs map[string]bool
 
-	flowEnds flows.Ends
+	flowEnds  flows.Ends
+	observers atomic.Int32 // the calls of ObserveOccurrences that are under way
 
 	views     jobqueue.Views
 	claims    claims.Cache
@@ -72,8 +74,9 @@ func (c *Cache) forgetTriggers(eventStore string, ids []string) {
 }
 
 // Committed passes the triggers and queues that a user's transaction has read on to later ones. Otherwise a process that
-// records only in transactions would look for them each time.
+// records only in transactions would look for them each time. It also hands over the jobs that the transaction has leased.
 func Committed(q *Queues) {
+	q.leases.commit()
 	q.rows.Publish(&schema.QueueByScope.Query)
 	q.uncommitted.mu.Lock()
 	defer q.uncommitted.mu.Unlock()

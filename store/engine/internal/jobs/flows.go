@@ -55,6 +55,9 @@ func (q *Queues) CancelFlow(ctx context.Context, req occurrence.CancelFlow) erro
 // Flows returns the flows in the queues.
 func Flows(q *Queues) flowstore.Store {
 	return flows.New(q.handle, &q.cache.flowEnds, &q.unread, &q.ownCancels, func(ctx context.Context, scope countersign.Scope, job string, r flows.Request) error {
+		if err := q.unlease(ctx, schema.IDOf(job)); err != nil {
+			return err
+		}
 		return q.batcher.Execute(ctx, &queueRequest{scope: scope, op: "flow", id: schema.IDOf(job), flow: r})
 	})
 }

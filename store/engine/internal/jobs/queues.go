@@ -29,6 +29,8 @@ type Queues struct {
 	cache      *Cache
 	keyMaker   txn.KeyMaker
 	claimer    claims.Claimer
+	workersOf  *claims.Claimer // that of the store, which knows its workers; nil if that is closed
+	leases     txLeases
 	scheduler  schedules.Scheduler
 	workers    registry.Workers // nil in a user's transaction
 	unread     flows.Reporter
@@ -58,6 +60,7 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 	if h.Joined {
 		q.uncommitted = &Cache{}
 	} else {
+		q.workersOf = &q.claimer
 		q.workers = workers.New(h, &q.claimer)
 	}
 	return q
@@ -68,6 +71,7 @@ func Join(h *txn.Handle, cache *Cache, sealer *seal.Sealer, parent *Queues) *Que
 	q := New(h, cache, sealer)
 	if parent != nil {
 		q.scheduler.Join(&parent.scheduler)
+		q.workersOf = parent.workersOf
 	}
 	return q
 }
@@ -78,5 +82,8 @@ func (q *Queues) check(ctx context.Context, err error) error {
 
 // change runs body in a transaction of its own.
 func (q *Queues) change(ctx context.Context, op string, body func(ctx context.Context, tx driver.Tx) error) error {
+	if op == "configure" {
+		defer q.workersOf.OpenKinds().Forget()
+	}
 	return jobqueue.Change(ctx, q.db, op, body)
 }

@@ -2,6 +2,7 @@ package lease
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -18,6 +19,9 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/internal/contended"
 )
+
+// ErrNoSlots ends a claim whose worker can't take a job now. Nothing was leased.
+var ErrNoSlots = errors.New("engine: the worker has no free slot")
 
 // maxRepicks is how often a claim picks again because others have locked its picks.
 const maxRepicks = 8
@@ -197,7 +201,9 @@ func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
 			return err
 		}
 		if isFirst {
-			c.countFreeSlots()
+			if c.countFreeSlots(); c.request.Max == 0 {
+				return ErrNoSlots
+			}
 		}
 
 		// Delayed jobs are ordered by time, so a full window of them can hide a higher priority.
@@ -255,8 +261,11 @@ func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
 
 // countFreeSlots follows the wait for the locks. Until then, Max allows for the slots that can become free meanwhile.
 func (c *claim) countFreeSlots() {
-	if free := c.Link.Slots().Free; free != nil {
-		c.request.Max = min(c.request.Max, free())
+	switch slots := c.Link.Slots(); {
+	case slots.Intake != nil:
+		c.request.Max = slots.Intake.Promise(c.request.Max)
+	case slots.Free != nil:
+		c.request.Max = min(c.request.Max, slots.Free())
 	}
 }
 

@@ -200,6 +200,7 @@ func (s *Search) noteProbe(view jobqueue.View, p probe, found []schema.Occurrenc
 	}
 	for _, t := range view.Triggers {
 		key := t.Key()
+		s.Kinds.Note(view.Scopes[t.Queue], t)
 		if heads[key] == nil {
 			continue
 		}

@@ -20,6 +20,7 @@ import (
 type Source struct {
 	Handle   *txn.Handle
 	Limits   *limits.Hints
+	Kinds    *jobqueue.OpenKinds // learns the rows that are read; can be nil
 	State    *State
 	Observer Observer
 }

@@ -1,0 +1,17 @@
+package handlertx
+
+import "context"
+
+// Leases are those of the jobs that a transaction records for the workers of its own process. Without a call of Allow,
+// there are none. The function that engine.Join returns hands the jobs to their workers.
+type Leases interface {
+	// Allow says that the store commits the transaction, and calls the other methods. Call it before the body.
+	Allow()
+	// Seal follows a body that has returned nil. It can make requests, whose failures break the transaction as usual.
+	Seal(ctx context.Context)
+	// End follows the end of the transaction, also after a panic. err is its result.
+	End(err error)
+}
+
+// LeasesOf returns the leases of a transaction's port.
+func LeasesOf(port any) Leases { return port.(interface{ Leases() Leases }).Leases() }

@@ -1,0 +1,482 @@
+package occurrence
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobhost"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/timer"
+)
+
+// A job that this process records can be inserted with the lease of its own worker. It then needs no notice, search or
+// claim. This file is the worker's side, and store/engine/internal/jobs/leasing.go is the store's.
+//
+// # Steps
+//
+//  1. The store reserves a slot when it records the job. The worker agrees only if it has caught up: its last poll has
+//     left no job of any kind that it could take.
+//  2. Before the commit the store seals the reservation, and afterwards it hands the job over.
+//  3. One read checks all jobs that were handed over meanwhile. It sees committed rows, and so it knows about savepoints,
+//     duplicates, and what other processes have paused, limited or recorded.
+//  4. A job that passes starts. One that is behind a waiting job lets a claim take that one, and is checked again. Any
+//     other is released, which costs no attempt.
+//
+// Under load, jobs that wait would keep each other waiting: while one does, the next ones get no lease. Step 4 ends that,
+// because new jobs keep their leases while the last waiting ones are claimed. If other processes keep recording jobs
+// that wait, it would only double the claims. So an intake that often fails rests, and leaves all jobs to claims.
+//
+// # Invariants
+//
+//   - Handlers never exceed the concurrency. A poll is promised its slots before it leases, and no job starts on a check
+//     that a promised poll may have overtaken.
+//   - Claims ignore the reservations of open transactions, so a long one holds no job up. They leave the slots of sealed
+//     ones free, so no later job takes such a slot.
+//   - A job id has at most one reservation, and none while it runs here. A claim that leases the job voids it. So a lease
+//     is never started or released on behalf of another transaction, whose row could look the same.
+//   - A lease that may have been committed and has no reservation is left to the [runner.Recovery].
+const (
+	longestCheckPause = 3 * time.Millisecond  // that lets more jobs share the next check
+	slowCheck         = 25 * time.Millisecond // from here on, deleted index entries can be the cause, which claims skip
+	pollPatience      = 50 * time.Millisecond // how long a job waits for a claim to take the jobs before it
+	maxChecks         = 4                     // of one job
+
+	strikesForRest = 16 // a check that finds waiting jobs or is slow adds two, and any other takes one away
+	intakeRest     = 2 * time.Second
+
+	lastCommitPatience = 3 * time.Second // how long a worker that stops waits for sealed reservations
+)
+
+// An intake implements [jobhost.Intake] for a call of [Worker.Run].
+type intake struct {
+	run     *run
+	connect sync.Once
+	store   jobhost.IntakeStore // nil before the first claim
+	arrived chan struct{}       // gets a value when a job is handed over
+	polled  chan struct{}       // gets a value when a poll has ended
+	emptied chan struct{}       // gets a value when the last sealed reservation has ended
+
+	completions completions
+
+	// Only the goroutine that checks uses these.
+	strikes      int
+	fastestCheck time.Duration
+
+	// run.mu guards the rest.
+	reserved   map[string]*reservation // by job id
+	sealed     int                     // how many of them are
+	committed  []*reservation          // that wait for a check
+	promised   int                     // slots of the current poll
+	promises   uint64                  // that have ended
+	isCaughtUp bool
+	restsUntil time.Time
+	filledAt   time.Time // when a job from here has last taken the last slot
+	hasDoubt   bool      // the recovery has to be told of a lost lease
+	isClosed   bool
+}
+
+// A reservation implements [jobhost.Reservation]. run.mu guards its flags.
+type reservation struct {
+	intake   *intake
+	id       string
+	handed   any      // as Commit has got it
+	job      *Claimed // of handed
+	checks   int
+	isSealed bool
+	isVoid   bool // a claim has leased the job
+}
+
+func newIntake(r *run) *intake {
+	return &intake{
+		run: r, reserved: map[string]*reservation{},
+		arrived: make(chan struct{}, 1), polled: make(chan struct{}, 1), emptied: make(chan struct{}, 1),
+		completions: newCompletions(r.pace.longest),
+	}
+}
+
+// Connect implements [jobhost.Intake].
+func (in *intake) Connect(open func() jobhost.IntakeStore) {
+	in.connect.Do(func() {
+		in.store = open()
+		in.run.watching.Go(in.keepChecking)
+	})
+}
+
+// Reserve implements [jobhost.Intake].
+func (in *intake) Reserve(id string) jobhost.Reservation {
+	r := in.run
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	isKnown := in.reserved[id] != nil || r.newest[id] != nil
+	if !in.isCaughtUp || in.isStopping() || isKnown || r.emptySlots() <= len(in.reserved) || time.Now().Before(in.restsUntil) {
+		return nil
+	}
+	slot := &reservation{intake: in, id: id}
+	in.reserved[id] = slot
+	return slot
+}
+
+// isStopping needs run.mu.
+func (in *intake) isStopping() bool {
+	select {
+	case <-in.run.stopping:
+		return true
+	default:
+		return in.isClosed
+	}
+}
+
+// NoteBacklog implements [jobhost.Intake]. It does nothing for a nil intake.
+func (in *intake) NoteBacklog() {
+	if in == nil {
+		return
+	}
+	in.run.mu.Lock()
+	defer in.run.mu.Unlock()
+	in.isCaughtUp = false
+}
+
+// IsNeeded implements [jobhost.Intake].
+func (in *intake) IsNeeded() bool {
+	in.run.mu.Lock()
+	defer in.run.mu.Unlock()
+	return in.hasDoubt || in.run.emptySlots() <= in.sealed
+}
+
+// Promise implements [jobhost.Intake].
+func (in *intake) Promise(most int) int {
+	in.run.mu.Lock()
+	defer in.run.mu.Unlock()
+	granted := max(min(most, in.run.emptySlots()-in.sealed), 0)
+	in.promised = max(in.promised, granted) // a poll can need several transactions
+	return granted
+}
+
+// NoteEmptyPoll implements [jobhost.Intake].
+func (in *intake) NoteEmptyPoll(isIdle bool) {
+	in.run.mu.Lock()
+	defer in.run.mu.Unlock()
+	in.isCaughtUp = in.isCaughtUp || isIdle
+	in.endPoll()
+}
+
+// afterClaim follows the start of a claim's tasks. It does nothing for a nil intake.
+func (in *intake) afterClaim(report *jobhost.Report) {
+	if in == nil {
+		return
+	}
+	in.run.mu.Lock()
+	defer in.run.mu.Unlock()
+	in.isCaughtUp = report != nil && !report.HasMore
+	in.endPoll()
+}
+
+// endPoll needs run.mu.
+func (in *intake) endPoll() {
+	in.promised = 0
+	in.promises++
+	signal(in.polled)
+}
+
+// noteClaimed follows the lease of a job by a claim. It needs run.mu, and does nothing for a nil intake.
+func (in *intake) noteClaimed(id string) {
+	if in == nil {
+		return
+	}
+	in.promised = max(in.promised-1, 0)
+	if s := in.reserved[id]; s != nil {
+		s.isVoid = true
+	}
+}
+
+// has reports whether a job has a reservation.
+func (in *intake) has(id string) bool {
+	in.run.mu.Lock()
+	defer in.run.mu.Unlock()
+	return in.reserved[id] != nil
+}
+
+// fullSince returns since when the worker has had no empty slot, if jobs from here have filled it after a time. It does
+// nothing for a nil intake.
+func (in *intake) fullSince(after time.Time) (_ time.Time, isFull bool) {
+	if in == nil {
+		return time.Time{}, false
+	}
+	in.run.mu.Lock()
+	defer in.run.mu.Unlock()
+	return in.filledAt, in.run.emptySlots() <= 0 && !in.filledAt.Before(after)
+}
+
+// passDoubt tells the recovery of lost leases. Only the goroutine that claims calls it. It does nothing for a nil intake.
+func (in *intake) passDoubt(ctx context.Context) {
+	if in == nil {
+		return
+	}
+	in.run.mu.Lock()
+	hasDoubt := in.hasDoubt
+	in.hasDoubt = false
+	in.run.mu.Unlock()
+	if hasDoubt {
+		in.run.recovery.Doubt(ctx)
+	}
+}
+
+// close follows the last claim, and waits until the sealed reservations are given back. It does nothing for a nil intake.
+func (in *intake) close() {
+	if in == nil || in.store == nil {
+		return
+	}
+	in.store.Close()
+	due, stopTimer := timer.Start(lastCommitPatience)
+	defer stopTimer()
+	for {
+		in.run.mu.Lock()
+		in.isClosed = true
+		sealed := in.sealed
+		in.run.mu.Unlock()
+		if sealed == 0 {
+			return
+		}
+		select {
+		case <-in.emptied:
+		case <-due:
+			return
+		}
+	}
+}
+
+// Seal implements [jobhost.Reservation].
+func (s *reservation) Seal() bool {
+	in := s.intake
+	in.run.mu.Lock()
+	defer in.run.mu.Unlock()
+	if in.isStopping() {
+		return false
+	}
+	s.isSealed = true
+	in.sealed++
+	return true
+}
+
+// Commit implements [jobhost.Reservation].
+func (s *reservation) Commit(job any) {
+	s.handed = job
+	s.job = job.(interface{ Job() *Claimed }).Job()
+	s.intake.enqueue(s)
+}
+
+func (in *intake) enqueue(slots ...*reservation) {
+	in.run.mu.Lock()
+	in.committed = append(in.committed, slots...)
+	in.run.mu.Unlock()
+	signal(in.arrived)
+}
+
+// Cancel implements [jobhost.Reservation].
+func (s *reservation) Cancel(isInDoubt bool) {
+	in := s.intake
+	in.run.mu.Lock()
+	s.end()
+	in.hasDoubt = in.hasDoubt || isInDoubt
+	in.run.mu.Unlock()
+	in.run.signalRoom()
+	if isInDoubt {
+		in.store.WakeClaims()
+	}
+}
+
+// end needs run.mu.
+func (s *reservation) end() {
+	in := s.intake
+	delete(in.reserved, s.id)
+	if s.isSealed {
+		in.sealed--
+	}
+	if in.sealed == 0 && in.isClosed {
+		signal(in.emptied)
+	}
+}
+
+// keepChecking has steps 3 and 4. It returns when the run has ended.
+func (in *intake) keepChecking() {
+	r := in.run
+	for {
+		select {
+		case <-in.arrived:
+		case <-r.ctx.Done():
+			return
+		}
+		r.mu.Lock()
+		slots := in.committed
+		in.committed = nil
+		r.mu.Unlock()
+		if len(slots) == 0 {
+			continue
+		}
+		began := time.Now()
+		verdicts, err := in.check(slots)
+		took := time.Since(began)
+		if err != nil || !in.awaitPromise() {
+			for _, s := range slots {
+				s.Cancel(true)
+			}
+			continue
+		}
+		in.noteCheck(took, slices.Contains(verdicts, jobhost.Behind))
+		if behind := in.carryOut(slots, verdicts); len(behind) > 0 {
+			in.awaitPoll()
+			in.enqueue(behind...)
+		} else if len(slots) > 1 { // several transactions record at a time, and nobody waits for a single job
+			<-timer.After(min(2*took, longestCheckPause))
+		}
+	}
+}
+
+func (in *intake) check(slots []*reservation) ([]jobhost.Verdict, error) {
+	jobs := make([]any, len(slots))
+	for i, s := range slots {
+		jobs[i] = s.handed
+	}
+	ctx, cancel := context.WithTimeout(runner.Urgent(in.run.ctx), in.run.o.Lease/2) // handlers may use all connections
+	defer cancel()
+	return in.store.Check(ctx, jobs)
+}
+
+// noteCheck counts the strikes.
+func (in *intake) noteCheck(took time.Duration, hasFoundWaiting bool) {
+	if in.fastestCheck == 0 || took < in.fastestCheck {
+		in.fastestCheck = took
+	}
+	if !hasFoundWaiting && took <= max(slowCheck, 4*in.fastestCheck) {
+		in.strikes = max(in.strikes-1, 0)
+		return
+	}
+	in.strikes += 2
+	if in.strikes >= strikesForRest {
+		in.rest()
+	}
+}
+
+func (in *intake) rest() {
+	in.strikes = 0
+	in.run.mu.Lock()
+	defer in.run.mu.Unlock()
+	in.restsUntil = time.Now().Add(intakeRest)
+}
+
+// awaitPromise waits for the end of a poll that may be leasing jobs now. It reports false if that takes too long.
+func (in *intake) awaitPromise() bool {
+	r := in.run
+	r.mu.Lock()
+	isOver, before := in.promised == 0, in.promises
+	r.mu.Unlock()
+	if isOver {
+		return true
+	}
+	due, stopTimer := timer.Start(r.o.Lease / 4)
+	defer stopTimer()
+	for !isOver {
+		select {
+		case <-in.polled:
+		case <-due:
+			return false
+		case <-r.ctx.Done():
+			return false
+		}
+		r.mu.Lock()
+		isOver = in.promises != before
+		r.mu.Unlock()
+	}
+	return true
+}
+
+// awaitPoll gives a claim the time to take the jobs that wait.
+func (in *intake) awaitPoll() {
+	select {
+	case <-in.polled:
+	default:
+	}
+	in.store.WakeClaims()
+	due, stopTimer := timer.Start(min(pollPatience, in.run.o.Lease/20))
+	defer stopTimer()
+	select {
+	case <-in.polled:
+	case <-due:
+	case <-in.run.stopping:
+	}
+}
+
+// carryOut is step 4. It returns the jobs to check again.
+func (in *intake) carryOut(slots []*reservation, verdicts []jobhost.Verdict) (behind []*reservation) {
+	var releasing sync.WaitGroup // so that they share a commit
+	defer releasing.Wait()
+	for i, s := range slots {
+		s.checks++
+		in.run.mu.Lock()
+		isVoid, isStopping, canClaim := s.isVoid, in.isStopping(), in.run.emptySlots() > in.sealed
+		in.run.mu.Unlock()
+		switch verdict := verdicts[i]; {
+		case isVoid, verdict == jobhost.Gone:
+			s.Cancel(false)
+			continue
+		case isStopping:
+		case verdict == jobhost.Start && in.start(s):
+			continue
+		case verdict == jobhost.Behind && canClaim && s.checks < maxChecks:
+			behind = append(behind, s)
+			continue
+		case verdict == jobhost.Behind && canClaim: // claims don't get what waits
+			in.rest()
+		}
+		releasing.Go(func() { in.giveBack(s) })
+	}
+	return behind
+}
+
+// start reports false if claims have taken the slot, or if another job must run alone.
+func (in *intake) start(s *reservation) bool {
+	r := in.run
+	r.mu.Lock()
+	hasSlot := r.emptySlots() > in.promised // a poll that is promised later leaves the slot free
+	r.mu.Unlock()
+	if !hasSlot {
+		return false
+	}
+	leaveHost, isAdmitted := r.link.Enter()
+	if !isAdmitted {
+		return false
+	}
+	t := r.prepareTask(*s.job, ordinaryPlace, leaveHost)
+	t.isFromIntake = true
+	r.mu.Lock()
+	s.end()
+	r.addTask(t)
+	if r.emptySlots() <= 0 {
+		in.filledAt = t.placedAt
+	}
+	r.mu.Unlock()
+	go t.work()
+	return true
+}
+
+// giveBack keeps the slot until the job waits, so that no claim fills it with a later one.
+func (in *intake) giveBack(s *reservation) {
+	in.NoteBacklog()
+	ctx, cancel := context.WithTimeout(in.run.ctx, max(in.run.o.Lease/4, shortestReport))
+	defer cancel()
+	_, err := in.run.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: s.job.Scope, Lease: s.job.Lease})
+	s.Cancel(err != nil && !errors.Is(err, countersign.ErrRefused))
+	in.store.WakeClaims() // the poll that the release has woken may have found no slot
+}
+
+// signal puts a value into a channel, unless that has one.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
