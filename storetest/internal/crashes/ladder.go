@@ -96,7 +96,7 @@ func (l Ladder) killAtStep(t suite.T, n int64) (unharmed bool, err error) {
 	step := &stepT{T: t}
 	defer step.clean() // a server need not keep hundreds of databases
 	location := newLocation(step)
-	done, unharmed, err := runScriptChild(t, location, n)
+	done, hasJobs, unharmed, err := runScriptChild(t, location, n)
 	if err != nil {
 		return false, err
 	}
@@ -108,7 +108,7 @@ func (l Ladder) killAtStep(t suite.T, n int64) (unharmed bool, err error) {
 	if err := newScript(store.CapabilitiesOf(b)).check(t.Context(), b, done, !unharmed); err != nil {
 		return unharmed, fmt.Errorf("after %d requests: %w", done, err)
 	}
-	return unharmed, nil
+	return unharmed, checkLeasedJobs(t.Context(), b, hasJobs)
 }
 
 // A stepT is a T that cleans up after one step of the ladder.
@@ -126,16 +126,20 @@ func (t *stepT) clean() {
 }
 
 // runScriptChild runs a child. It returns the number of operations that the child
-// reported as done, and whether the child finished the script.
-func runScriptChild(t suite.T, location string, n int64) (done int, unharmed bool, err error) {
+// reported as done, whether its jobs must exist, and whether the child finished the script.
+func runScriptChild(t suite.T, location string, n int64) (done int, hasJobs, unharmed bool, err error) {
 	const patience = 2 * time.Minute
 	unharmed, err = runChild(t, location, strconv.FormatInt(n, 10), "", patience, func(line string) (err error) {
+		if line == jobsRecorded || line == jobStarted {
+			hasJobs = true
+			return nil
+		}
 		if done, err = strconv.Atoi(line); err != nil {
 			return fmt.Errorf("unexpected output of the child: %q", line)
 		}
 		return nil
 	})
-	return done, unharmed, err
+	return done, hasJobs, unharmed, err
 }
 
 // runScriptUntilKilled is the child process: it runs the script and kills itself at its
@@ -151,8 +155,9 @@ func runScriptUntilKilled(l Ladder) int {
 	// takes this lock ends the process, so it is never unlocked.
 	var ending sync.Mutex
 	var steps atomic.Int64
+	var isUncounted atomic.Bool
 	step := func() {
-		if steps.Add(1) != killStep {
+		if isUncounted.Load() || steps.Add(1) != killStep {
 			return
 		}
 		ending.Lock()
@@ -172,6 +177,9 @@ func runScriptUntilKilled(l Ladder) int {
 			report(i + 1)
 		}
 	})
+	if err == nil {
+		err = runLeasedJobs(ctx, b, func(counts bool) { isUncounted.Store(!counts) }, report)
+	}
 	if err != nil {
 		fmt.Println(err)
 		return 1

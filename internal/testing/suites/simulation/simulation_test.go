@@ -36,6 +36,7 @@ var (
 	onlyTenants = flag.Bool("tenants", false, "leave out the seeds without the erasure of a tenant")
 	onlyNewJobs = flag.Bool("new-jobs", false, "leave out the seeds without rows in new_jobs")
 	onlyPauses  = flag.Bool("pauses", false, "leave out the seeds without a pause for all tenants")
+	onlyLeasing = flag.Bool("leasing", false, "leave out the seeds without jobs that are leased when they are recorded")
 )
 
 // sized chooses between the usual size and that of make thorough.
@@ -156,7 +157,7 @@ func TestSimulation(t *testing.T) {
 // isLeftOut reports whether a flag leaves a seed out.
 func isLeftOut(seed uint64) bool {
 	return *onlyLimits && !isSeedOfLimits(seed) || *onlyTenants && !isSeedOfTenants(seed) ||
-		*onlyNewJobs && !isSeedOfNewJobs(seed) || *onlyPauses && !isSeedOfPauses(seed)
+		*onlyNewJobs && !isSeedOfNewJobs(seed) || *onlyPauses && !isSeedOfPauses(seed) || *onlyLeasing && !isSeedOfLeasing(seed)
 }
 
 // Each planted fault is found. The test searches only if the stored seed no longer finds it.
@@ -294,6 +295,8 @@ func (w *world) historyOfItsOwn() func(context.Context) {
 		return w.runNewJobs
 	case w.hasPauses():
 		return w.runPauses
+	case w.hasLeasing():
+		return w.runLeasing
 	}
 	return nil
 }

@@ -1,0 +1,11 @@
+package mongo_test
+
+import (
+	"testing"
+
+	"github.com/countersign/countersign/internal/testing/backendtest"
+)
+
+func TestJobIsLeasedWhenItIsRecorded(t *testing.T) {
+	backendtest.Leasing(t, harness(serverDatabases(t)), false)
+}
