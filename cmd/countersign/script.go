@@ -21,9 +21,6 @@ func postgresScript(schema string, state schemaState) (string, error) {
 	}
 	script := ""
 	for _, step := range steps {
-		if step.Version == stepsql.FencedStep && stepsql.NeedsFence(state.version) {
-			step.SQL = stepsql.WithPostgresFence(step.SQL, schema)
-		}
 		if step.Version > state.version {
 			script += stepsql.WithEscapeStrings(stepsql.GuardCreateSchema(step.SQL))
 		}
@@ -47,7 +44,7 @@ func sqliteScript(prefix string, state schemaState) (string, error) {
 	script := ""
 	for _, step := range steps {
 		if step.Version == stepsql.FencedStep && stepsql.NeedsFence(state.version) {
-			step.SQL = stepsql.WithSQLiteFence(step.SQL, prefix)
+			step.SQL += stepsql.SQLiteFence(prefix)
 		}
 		if step.Version > state.version {
 			script += stepsql.ForOldSQLite(step.SQL)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -19,12 +18,13 @@ import (
 )
 
 // The step that begins the eighth format must stop the writes of older processes that are still running. A validator
-// stops no deletion. So the step moves the data to other collections by renaming them. Each old name gets a fence: an
-// empty collection with a validator that no document passes. A new store has no fence, and keeps the plain names.
+// stops no deletion. So the step moves the data to other collections by renaming them. Each old name gets a fence: a
+// collection whose validator refuses all their writes. A new store has no fence, and keeps the plain names.
 
 const (
 	fencedVersion = 5
 	movedSuffix   = "_8"
+	strayInfix    = "_stray_"
 	fenceMark     = "releases up to 0.13 are shut out"
 
 	// queueTime is how long a renaming gets to reach the queue of its collection's lock.
@@ -64,7 +64,8 @@ func (s *Store) refuseLiveProcesses(ctx context.Context) error {
 	if err := migrate.RefuseLiveProcesses(ctx, s.Store, database{s}.Now, isOld); err != nil || !s.isRouted {
 		return err
 	}
-	// A sharded cluster lets writes in between the two renamings of replaceWithFence, so there nobody may be writing.
+	// A sharded cluster lets writes in between the two renamings of replaceWithFence, and mergeStrays can't take all
+	// of them. So nobody may be writing.
 	// What looks like a write can be the migration of another process, which ends within a few attempts.
 	for range quietAttempts {
 		isQuiet, failure := s.isQuiet(ctx)
@@ -127,7 +128,15 @@ func fenceCollections(ctx context.Context, s *Store) error {
 			return err
 		}
 	}
-	return nil
+	for _, name := range names {
+		if err := s.mergeStrays(ctx, s.options.Prefix+name); err != nil {
+			return err
+		}
+	}
+	if s.isSharded() || s.isRouted { // there, the queries of old processes fail for the indexes that they name
+		return nil
+	}
+	return s.plantTripwires(ctx)
 }
 
 // fence moves the collection of this name, and leaves a fence. Several processes can do so at once, and after a crash:
@@ -150,11 +159,7 @@ func (s *Store) fence(ctx context.Context, name string) error {
 		case isFence(found[old]):
 			return nil
 		default:
-			aside := name + "_unsaved_" + strings.ToLower(rand.Text()[:8])
-			if err = s.replaceWithFence(ctx, name, aside); err == nil {
-				slog.WarnContext(ctx, "countersign: an old process has written while the migration moved a collection, "+
-					"and the store lacks those documents: see docs/run/fence.md", "collection", aside)
-			}
+			err = s.replaceWithFence(ctx, name, name+strayInfix+strings.ToLower(rand.Text()[:8]))
 		}
 		isRace := hasCode(err, codeNamespaceExists, codeNoCollectionToConvert, codeLockBusy, codeConflictingOperation)
 		canRepeat := isRace || repeatable(err)
@@ -170,14 +175,15 @@ func isFence(c mongo.CollectionSpecification) bool {
 }
 
 func (s *Store) createFence(ctx context.Context, name string) error {
-	return s.Database().CreateCollection(ctx, name, options.CreateCollection().SetValidator(bson.M{"fence": fenceMark}))
+	onlyTripwires := bson.M{"fence": fenceMark, "turn": bson.M{"$exists": false}} // each update sets turn
+	return s.Database().CreateCollection(ctx, name, options.CreateCollection().SetValidator(onlyTripwires))
 }
 
 // replaceWithFence renames a collection, and gives its name to a fence.
 //
 // MongoDB can't swap two names, and a write between two renamings would create the collection again. So a transaction
 // holds the collection's lock until both wait for it. A replica set then runs one right after the other, also if
-// this process dies.
+// this process dies. A sharded cluster leaves a gap: see [Store.mergeStrays].
 func (s *Store) replaceWithFence(ctx context.Context, name, to string) error {
 	db := s.Database()
 	fence := name + "_fence_" + strings.ToLower(rand.Text()[:8])

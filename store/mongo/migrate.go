@@ -78,28 +78,40 @@ func (s *Store) migrate(ctx context.Context) error {
 	if err := s.convertFirstFormat(ctx); err != nil {
 		return err
 	}
-	if err := s.runSteps(ctx); err != nil {
+	from, err := s.runSteps(ctx)
+	if err != nil {
 		return err
+	}
+	if from > 0 && from < fencedVersion {
+		s.deleteIdleLeases(ctx)
 	}
 	return engine.Initialise(ctx, s.Store)
 }
 
-// runSteps runs the steps that are missing. A step's version is written after the
-// step, so who sees the version has everything of it.
-func (s *Store) runSteps(ctx context.Context) error {
+// deleteIdleLeases deletes the rows that the seventh format has kept for each key that a relay has ever claimed. The
+// backfill deletes what this leaves, also after an error, but needs a transaction for each page.
+func (s *Store) deleteIdleLeases(ctx context.Context) {
+	first := placeOf(formerLeases)
+	idle := bson.M{"_id": span{low: first, high: beyond(first)}.filter(), "at": nil}
+	_, _ = s.events.DeleteMany(ctx, idle, options.DeleteMany().SetHint(idIndex))
+}
+
+// runSteps runs the steps that are missing, and returns the version that it has found. A step's version is written
+// after the step, so who sees the version has everything of it.
+func (s *Store) runSteps(ctx context.Context) (from int, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	found, err := s.schemaVersion(ctx)
 	if err != nil {
-		return wrap(ctx, err, 0)
+		return 0, wrap(ctx, err, 0)
 	}
 	if found.Found == 0 {
 		if err := s.restoreLayout(ctx); err != nil {
-			return wrap(ctx, err, 0)
+			return 0, wrap(ctx, err, 0)
 		}
 	}
 	if err := s.findLayout(ctx); err != nil {
-		return wrap(ctx, err, 0)
+		return 0, wrap(ctx, err, 0)
 	}
 	if found.Found == 0 {
 		err = s.createSchema(ctx)
@@ -107,12 +119,12 @@ func (s *Store) runSteps(ctx context.Context) error {
 		err = s.updateSchema(ctx, found.Found)
 	}
 	if err != nil {
-		return wrap(ctx, err, 0)
+		return 0, wrap(ctx, err, 0)
 	}
 	if err := s.checkCollections(ctx); err != nil {
-		return wrap(ctx, err, 0)
+		return 0, wrap(ctx, err, 0)
 	}
-	return wrap(ctx, s.checkIndexes(ctx, max(found.Found, found.Known)), 0)
+	return found.Found, wrap(ctx, s.checkIndexes(ctx, max(found.Found, found.Known)), 0)
 }
 
 // createSchema runs the steps for a new store, which needs no fence. It records the last one first, so that no other

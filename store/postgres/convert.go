@@ -151,7 +151,7 @@ func (s *Store) refuseAdditions(ctx context.Context, conn *pgxpool.Conn, tables 
 
 // fillNewTables runs the steps of the schema, and copies the rows after the first one.
 func (s *Store) fillNewTables(ctx context.Context, conn *pgxpool.Conn) error {
-	steps, err := MigrationsInSchema(s.options.Schema)
+	steps, err := loadSteps(s.options.Schema)
 	if err != nil {
 		return err
 	}

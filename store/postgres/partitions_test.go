@@ -2,7 +2,6 @@ package postgres_test
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"testing"
 
@@ -18,42 +17,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// partitionByHash replaces the empty tables whose names match a pattern by partitioned ones. It partitions each by the
-// columns that all its unique indexes have. The partitions are in another schema, and their names say nothing.
-const partitionByHash = `DO $$
-DECLARE
-  t record;
-  restore text;
-BEGIN
-  CREATE SCHEMA parts;
-  FOR t IN
-    SELECT c.oid, c.relname, string_agg(quote_ident(a.attname), ', ' ORDER BY a.attnum) AS columns
-    FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid
-    WHERE c.relnamespace = 'countersign'::regnamespace AND c.relkind = 'r' AND c.relname ~ '%s'
-      AND c.relname <> 'schema_versions'
-      AND (SELECT bool_and(a.attnum = ANY (i.indkey)) FROM pg_index i WHERE i.indrelid = c.oid AND i.indisunique)
-    GROUP BY c.oid, c.relname
-  LOOP
-    SELECT string_agg(definition, ';') INTO restore FROM (
-      SELECT format('CREATE OR REPLACE VIEW %%s AS %%s', oid::regclass, pg_get_viewdef(oid)) FROM pg_class
-      WHERE oid IN (SELECT ev_class FROM pg_rewrite r JOIN pg_depend d ON d.objid = r.oid WHERE d.refobjid = t.oid)
-      UNION ALL
-      SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE tgrelid = t.oid) AS dependants (definition);
-    EXECUTE format('ALTER TABLE countersign.%%I RENAME TO former', t.relname);
-    EXECUTE format('CREATE TABLE countersign.%%I (LIKE countersign.former INCLUDING ALL) PARTITION BY HASH (%%s)',
-      t.relname, t.columns);
-    FOR n IN 0..1 LOOP
-      EXECUTE format('CREATE TABLE parts.p%%s_%%s PARTITION OF countersign.%%I FOR VALUES WITH (MODULUS 2, REMAINDER %%s)',
-        t.oid, n, t.relname, n);
-    END LOOP;
-    EXECUTE coalesce(restore, '');
-    DROP TABLE countersign.former CASCADE;
-  END LOOP;
-END $$`
-
 func partition(t *testing.T, dsn, pattern string) (partitioned []string) {
 	t.Helper()
-	require.NoError(t, adminExec(dsn, fmt.Sprintf(partitionByHash, pattern)))
+	require.NoError(t, adminExec(dsn, backendtest.PartitionByHash(postgres.DefaultSchema, pattern)))
 	require.NoError(t, adminQuery(dsn, &partitioned, "SELECT array_agg(relname::text) FROM pg_class WHERE relkind = 'p'"))
 	return partitioned
 }

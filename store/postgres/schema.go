@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/store/internal/migrate"
 )
 
@@ -39,8 +40,9 @@ var oldestLibrary = map[int]int{1: 1, 2: 1, 3: 1, 4: 1, 5: 1, 6: 1, 7: 1, 8: 7, 
 //
 // The first step needs the right to create schemas, even if its schema exists. [Migrate] and the
 // SQL that "countersign migrate -dry-run" prints don't. Prefer those for a database that is in use:
-// they take their locks first, while these steps can deadlock with your transactions. They also shut out the
-// running processes of older releases: see docs/run/fence.md.
+// they take their locks first, while these steps can deadlock with your transactions.
+//
+// Step 18 fails while a process of an older release is live, and shuts out the others: see docs/run/fence.md.
 func Migrations() []Migration {
 	steps, err := MigrationsInSchema(DefaultSchema)
 	if err != nil {
@@ -53,6 +55,17 @@ func Migrations() []Migration {
 // lower-case letters, digits and underscores, not beginning with a digit or
 // "pg_"; anything else is a [*countersign.MalformedError].
 func MigrationsInSchema(schema string) ([]Migration, error) {
+	steps, err := loadSteps(schema)
+	if err != nil {
+		return nil, err
+	}
+	fenced := &steps[stepsql.FencedStep-1]
+	fenced.SQL = stepsql.ForPostgresByHand(fenced.SQL, schema)
+	return steps, nil
+}
+
+// loadSteps returns the steps without the fence.
+func loadSteps(schema string) ([]Migration, error) {
 	if err := checkSchema(schema); err != nil {
 		return nil, err
 	}

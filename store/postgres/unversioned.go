@@ -33,7 +33,7 @@ func (s *Store) explainNoVersion(ctx context.Context, conn *pgxpool.Conn, found 
 	if !exists {
 		return found
 	}
-	steps, err := MigrationsInSchema(s.options.Schema)
+	steps, err := loadSteps(s.options.Schema)
 	if err != nil {
 		return err
 	}

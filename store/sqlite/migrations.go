@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 
+	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/store/sqlite/internal/steps"
 	"github.com/countersign/countersign/store/sqlite/sqlitedb"
 )
@@ -35,8 +36,10 @@ func Migrate(ctx context.Context, db *sql.DB, opts *Options) error {
 // that its last statement adds to the table of versions. The database must be
 // UTF-8 and in WAL mode.
 //
-// The steps need SQLite 3.42. For the sqlite3 shell, use what "countersign migrate -dry-run" prints. Unlike these
-// steps, that also shuts out the running processes of older releases: see docs/run/fence.md.
+// The steps need SQLite 3.42. For the sqlite3 shell, use what "countersign migrate -dry-run" prints.
+//
+// Step 18 fails while a process of an older release is live. If the file has been used, the next [Open] or [New] sets
+// up the fence against the others: see docs/run/fence.md.
 func Migrations() []Migration {
 	all, err := MigrationsWithPrefix(DefaultPrefix)
 	if err != nil {
@@ -55,6 +58,9 @@ func MigrationsWithPrefix(prefix string) ([]Migration, error) {
 	}
 	converted := make([]Migration, len(all))
 	for i, step := range all {
+		if step.Version == stepsql.FencedStep {
+			step.SQL = stepsql.ForSQLiteByHand(step.SQL, prefix)
+		}
 		converted[i] = Migration(step)
 	}
 	return converted, nil

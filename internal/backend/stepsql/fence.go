@@ -6,8 +6,8 @@ import (
 )
 
 // A fence keeps a process of the seventh format that is still running from writing to a store of the eighth. Only a
-// store that is migrated from a release gets one, so it is no part of a step. Both fences are triggers, because the
-// users' grants, views and queries depend on the names of the tables.
+// store that is migrated from a release gets one, so it is no part of a step's file. Both fences are triggers, because
+// the users' grants, views and queries depend on the names of the tables. byhand.go is for those who run the steps.
 
 // FencedStep is the step that begins the eighth format.
 const FencedStep = 18
@@ -16,12 +16,12 @@ const FencedStep = 18
 // such release has at least two steps.
 func NeedsFence(version int) bool { return version >= 2 && version < FencedStep }
 
-// fencedTables are the tables of the seventh format, except for new_jobs, to which users write.
+// fencedTables are the tables that both formats have, except for new_jobs, to which users write.
 const fencedTables = `acts answers checkpoint_pages checkpoints claims closed_owners data_subjects dead_letter_parts
 	dead_letters definitions effect_receipts event_stores event_tags events evidence failed_attempts history inbox
 	latest_values limit_keys limited_triggers limits observer_partitions observer_skips observers occurrence_ids
 	occurrences outbox owners paged_checkpoints parked_effects queue_triggers queues receipts refused_deliveries
-	relay_leases relay_marks schedules sequences snapshots store subject_keys triggers unique_keys`
+	schedules sequences snapshots store subject_keys triggers unique_keys`
 
 // postgresRefusal recognises the writes of those releases by their text: each has a list whose first column is c0.
 // Package pgsql has other names for those columns, and other SQL passes too.
@@ -67,9 +67,10 @@ BEGIN
 END;
 `
 
-// WithSQLiteFence returns [FencedStep] with the fence.
-func WithSQLiteFence(step, prefix string) string {
+// SQLiteFence returns the script that sets up the fence after [FencedStep].
+func SQLiteFence(prefix string) string {
 	var fence strings.Builder
+	fmt.Fprintf(&fence, "DELETE FROM %sstore WHERE name = '%s';\n", prefix, FenceRequest)
 	fmt.Fprintf(&fence, sqliteFenceTable, prefix)
 	for table := range strings.FieldsSeq(fencedTables) {
 		for _, write := range []struct{ verb, row string }{{"insert", "NEW"}, {"update", "OLD"}, {"delete", "OLD"}} {
@@ -80,5 +81,5 @@ func WithSQLiteFence(step, prefix string) string {
 			fmt.Fprintf(&fence, sqliteTrigger, prefix, table, write.verb, exception)
 		}
 	}
-	return fence.String() + step + "INSERT INTO " + prefix + "fence (id, is_open) VALUES (1, 0);\n"
+	return fence.String() + "INSERT INTO " + prefix + "fence (id, is_open) VALUES (1, 0);\n"
 }

@@ -4,6 +4,7 @@ package upgrade
 
 import (
 	"context"
+	"database/sql"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,39 +12,74 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/backend/stepsql"
+	"github.com/countersign/countersign/internal/registry"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/peer"
+	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
+	_ "github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-// withOlderProcess runs a test with a process of the newest release, on each database and each layout of MongoDB.
+// withOlderProcess runs a test with a process of the newest release, on each database, on partitioned tables, and on
+// each layout of MongoDB.
 func withOlderProcess(t *testing.T, test func(t *testing.T, at processes.Place, start func() *peer.Process)) {
 	tier.Slow(t)
 	t.Parallel()
-	released := releasedProgram(t)
-	for _, name := range []string{"sqlite", "postgres", "mongo", sharded} {
+	for _, name := range []string{"sqlite", "postgres", "partitioned", "mongo", sharded} {
 		t.Run(name, func(t *testing.T) {
 			var at processes.Place
-			if name == sharded {
+			switch name {
+			case sharded:
 				at = restore(t, release.Newest.Short(), name)
-			} else {
+			case "partitioned":
+				at = newPlace(t, "postgres")
+				restorePostgres(t, at, nil, countSteps(t, release.Newest.Short(), "postgres"))
+				require.NoError(t, runSQL(t, at, backendtest.PartitionByHash(at.Name, ".")))
+				t.Cleanup(func() { assert.NoError(t, runSQL(t, at, "DROP SCHEMA "+at.Name+"_parts CASCADE")) })
+			default:
 				at = newPlace(t, name)
 			}
-			test(t, at, func() *peer.Process {
-				older, err := released.Start(t, peerDatabase(at), "old")
-				require.NoError(t, err)
-				do(t, older, peer.Prepare)
-				return older
-			})
+			test(t, at, func() *peer.Process { return startOlder(t, at) })
 		})
 	}
+}
+
+func startOlder(t *testing.T, at processes.Place) *peer.Process {
+	older, err := releasedProgram(t).Start(t, peerDatabase(at), "old")
+	require.NoError(t, err)
+	do(t, older, peer.Prepare)
+	return older
+}
+
+func openSQL(t *testing.T, at processes.Place) *sql.DB {
+	driver, address := "sqlite", at.Name+"?_txlock=immediate&_pragma=busy_timeout(60000)"
+	if at.Kind == "postgres" {
+		driver, address = "pgx", serverenv.Postgres.Address(t)
+	}
+	db, err := sql.Open(driver, address)
+	require.NoError(t, err)
+	return db
+}
+
+// runSQL runs a script in one transaction, as a migration tool does.
+func runSQL(t *testing.T, at processes.Place, script string) error {
+	db := openSQL(t, at)
+	defer db.Close()
+	tx, err := db.Begin()
+	require.NoError(t, err)
+	defer tx.Rollback()
+	if _, err := tx.Exec(script); err != nil {
+		return err
+	}
+	return tx.Commit()
 }
 
 func openForTest(t *testing.T, at processes.Place) processes.Database {
@@ -134,16 +170,13 @@ func TestMigrationShutsOutTheUnlistedProcessesOfTheRelease(t *testing.T) {
 func requireShutOut(t *testing.T, older peer.Peer, db processes.Database, writes []peer.Verb) {
 	before := exportOf(t, processes.EngineOf(db))
 	for _, verb := range slices.Concat(writes, []peer.Verb{peer.Work, peer.Publish, peer.Prune, peer.Retain}) {
-		done, err := older.Do(t.Context(), verb, "ended/2")
+		done, err := older.Do(t.Context(), verb, "ended/2", "default/2") // on MongoDB, a tenant has nothing to prune
 		assert.Empty(t, done, verb)
-		_, isMongo := db.(*mongo.Store)
-		switch {
-		case isMongo && slices.Contains([]peer.Verb{peer.Work, peer.Publish, peer.Prune}, verb): // it finds nothing
-		case isMongo && verb == peer.Record: // nor the job's kind
-			assert.Error(t, err)
-		default:
-			assert.Regexp(t, "upgrade the library|this store was migrated", err, verb)
+		want := "upgrade the library|this store was migrated|hint provided" // the last one is of the sharded layout
+		if verb == peer.Record {
+			want += "|is not registered" // on MongoDB
 		}
+		assert.Regexp(t, want, err, verb)
 	}
 	require.Equal(t, string(before), string(exportOf(t, processes.EngineOf(db))))
 }
@@ -178,6 +211,60 @@ func TestFenceLetsTheSQLOfUsersPass(t *testing.T) {
 			require.NoError(t, exec(ctx, lift))
 			require.NoError(t, exec(ctx, byHand))
 			do(t, peer.Worker{DB: db}, peer.Prepare)
+		})
+	}
+}
+
+// The step refuses a listed process by itself, and those that are not listed are shut out when the new release starts.
+func TestStepsByHandShutOutTheRelease(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	for _, kind := range []string{"sqlite", "postgres"} {
+		t.Run(kind, func(t *testing.T) {
+			at := newPlace(t, kind)
+			step, table := sqlite.Migrations()[stepsql.FencedStep-1].SQL, sqlite.DefaultPrefix+"store"
+			if kind == "postgres" {
+				steps, err := postgres.MigrationsInSchema(at.Name)
+				require.NoError(t, err)
+				step, table = steps[stepsql.FencedStep-1].SQL, at.Name+".store"
+			}
+			const refusal = "stop all such processes, make a backup, and start again"
+			older := startOlder(t, at)
+			do(t, older, peer.StartTraffic)
+			for len(do(t, older, peer.Listed)) == 0 {
+				do(t, older, peer.AwaitTraffic)
+			}
+			require.ErrorContains(t, runSQL(t, at, step), refusal)
+			do(t, older, peer.AwaitTraffic)
+			do(t, older, peer.StopTraffic)
+			do(t, older, peer.Record, "ended/1")
+			do(t, older, peer.Work)
+			do(t, older, peer.Record, "due/1")
+
+			list := func(name, report string, age time.Duration) string {
+				report = fmt.Sprintf(report, time.Now().Add(-age).Format(time.RFC3339Nano))
+				return fmt.Sprintf("INSERT INTO %s (name, value) VALUES ('workers/%s', '%s');", table, name, report)
+			}
+			const process, stream = `{"process":{},"seen_at":%q}`, `{"streams":[{"seen_at":%q}]}`
+			const streamLife = 2 * registry.ConfirmInterval
+			require.ErrorContains(t, runSQL(t, at, list("a", process, registry.ReportLife-time.Minute)+step), refusal)
+			require.ErrorContains(t, runSQL(t, at, list("a", stream, streamLife-time.Minute)+step), refusal)
+			require.NoError(t, runSQL(t, at, list("a", process, registry.ReportLife+time.Second)+
+				list("b", stream, streamLife+time.Second)+list("c", `{"streams":[{"left":true,"seen_at":%q}]}`, 0)+step))
+
+			if kind == "sqlite" {
+				pool := openSQL(t, at)
+				defer pool.Close()
+				first, err := sqlite.New(t.Context(), pool, nil)
+				require.NoError(t, err)
+				do(t, peer.Worker{DB: first}, peer.Record, "current/1")
+				require.NoError(t, first.Close())
+			}
+			_, err := older.Do(t.Context(), peer.Record, "late/1")
+			require.Error(t, err)
+			db := openForTest(t, at)
+			requireShutOut(t, older, db, append([]peer.Verb{peer.Send}, peer.Writes...))
+			assert.Contains(t, do(t, peer.Worker{DB: db, Name: "new"}, peer.Work), "due/1")
 		})
 	}
 }

@@ -3,12 +3,14 @@ package sqlitedb
 import (
 	"context"
 	"database/sql/driver"
+	"errors"
 
 	"github.com/countersign/countersign/internal/backend/stepsql"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/internal/migrate"
 )
 
-// A file that was migrated from a release up to 0.13 has a fence against that release: see [stepsql.WithSQLiteFence].
+// A file that was migrated from a release up to 0.13 has a fence against that release: see [stepsql.SQLiteFence].
 
 // refuseLiveProcesses fails while the migration would shut out a listed process. The writer must have no transaction.
 func (s *Store) refuseLiveProcesses(ctx context.Context) error {
@@ -34,13 +36,50 @@ func (s *Store) findFence(ctx context.Context, sess session) error {
 		exists = true
 		return nil
 	})
-	if err != nil || !exists {
+	if err != nil {
 		return err
+	}
+	if s.lacksFence = false; !exists {
+		request := "SELECT 1 FROM " + s.options.Prefix + "store WHERE name = ?"
+		return sess.query(ctx, request, []any{stepsql.FenceRequest}, func([]driver.Value) error {
+			s.lacksFence = true
+			return nil
+		})
 	}
 	return sess.query(ctx, "SELECT 1 FROM "+name, nil, func([]driver.Value) error { // without a row, it is lifted
 		s.texts.setFence = "UPDATE " + name + " SET is_open = ? WHERE id = 1"
 		return nil
 	})
+}
+
+// setUpFence answers a [stepsql.FenceRequest] that [Store.findFence] has found. Nobody else uses s yet.
+func (s *Store) setUpFence(ctx context.Context) error {
+	if !s.lacksFence {
+		return nil
+	}
+	err := s.createFence(ctx)
+	if errors.As(err, new(*store.ReadOnlyError)) { // this store writes nothing, so it leaves that to the next one
+		return nil
+	}
+	return err
+}
+
+func (s *Store) createFence(ctx context.Context) error {
+	if err := s.writer.begin(ctx); err != nil {
+		return err
+	}
+	defer s.writer.rollback()
+	sess := s.writer.s
+	err := s.writer.raw(func() error {
+		if err := s.findFence(ctx, sess); err != nil || !s.lacksFence { // another process can have been faster
+			return err
+		}
+		if err := execScript(ctx, sess.conn, stepsql.SQLiteFence(s.options.Prefix)+"COMMIT"); err != nil {
+			return err
+		}
+		return s.findFence(ctx, sess)
+	})
+	return wrap(err, s.options.BusyTimeout)
 }
 
 // setFenceOpen opens the fence before a write, or closes it after the last one. A rollback closes it too.

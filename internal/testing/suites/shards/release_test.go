@@ -9,10 +9,13 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/release/peer"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	driver "go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
 func init() { testStoreOfRelease = converter.testRelease }
@@ -23,6 +26,8 @@ func (v converter) testRelease(t *testing.T) {
 	where := address(v.Routers[0].Host, database)
 	released := peer.Build(t)
 	v.testShardedRelease(t, released)
+	v.testWriteInTheGap(t, released, "sharded", "sharded")
+	v.testWriteInTheGap(t, released, "mongo", "events")
 	running, err := released.Start(t, peer.Database{Kind: "mongo", Address: v.Routers[0].URI(), Name: database}, "release")
 	require.NoError(t, err)
 	do(t, running, peer.Tour)
@@ -74,4 +79,45 @@ func (v converter) testShardedRelease(t *testing.T, released peer.Program) {
 	hasShardKey := bson.M{"_id": database + "." + shardedCollection + "_8", "key.p": 1}
 	collections := s.Database().Client().Database("config").Collection("collections")
 	require.NoError(t, collections.FindOne(t.Context(), hasShardKey).Err())
+}
+
+// An old process writes after the first of the two renamings, which the test does in place of the migration. The store
+// gets that write. If it contradicts the store, nobody can open that until an operator has decided.
+func (v converter) testWriteInTheGap(t *testing.T, released peer.Program, layout, collection string) {
+	ctx, uri := t.Context(), v.Routers[0].URI()
+	client, err := driver.Connect(options.Client().ApplyURI(uri))
+	require.NoError(t, err)
+	defer func() { require.NoError(t, client.Disconnect(ctx)) }()
+	for _, key := range []string{"new", "known"} {
+		database := client.Database("gap_" + layout + "_" + key)
+		running, err := released.Start(t, peer.Database{Kind: layout, Address: uri, Name: database.Name()}, "old")
+		require.NoError(t, err)
+		sent := do(t, running, peer.Send, "known/before")
+		name := database.Name() + "." + mongo.DefaultPrefix + collection
+		rename := bson.D{{Key: "renameCollection", Value: name}, {Key: "to", Value: name + "_8"}}
+		require.NoError(t, client.Database("admin").RunCommand(ctx, rename).Err())
+		sent = append(sent, do(t, running, peer.Send, key+"/in_the_gap")...)
+
+		s, err := mongo.Open(ctx, uri, &mongo.Options{Database: database.Name()})
+		for _, verb := range []peer.Verb{peer.Send, peer.Work, peer.Publish, peer.Retain} {
+			_, err := running.Do(ctx, verb, "new/late")
+			assert.Error(t, err, verb)
+		}
+		if key == "known" {
+			require.ErrorAs(t, err, new(*store.UnusableError))
+			strays, listErr := database.ListCollectionNames(ctx, bson.M{"name": bson.M{"$regex": "_stray_"}})
+			require.NoError(t, listErr)
+			require.Len(t, strays, 1)
+			require.ErrorContains(t, err, strays[0])
+			require.NoError(t, database.Collection(strays[0]).FindOne(ctx, bson.D{}).Err())
+			require.NoError(t, database.Collection(strays[0]).Drop(ctx))
+			v.run(t, "migrate", address(v.Routers[0].Host, database.Name()))
+			continue
+		}
+		require.NoError(t, err)
+		newer := peer.Worker{DB: s, Name: "new"}
+		assert.ElementsMatch(t, sent, do(t, newer, peer.Publish))
+		assert.Empty(t, do(t, newer, peer.Verify))
+		require.NoError(t, s.Close())
+	}
 }
