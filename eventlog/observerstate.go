@@ -117,7 +117,7 @@ type Observers interface {
 	// can. An idle runner notices that within a second. Events that it delivers until
 	// then may be delivered again.
 	//
-	// To rebuild a table, empty it and call ReplayObserver in the same transaction, as docs/core/events.md shows.
+	// To rebuild a table, empty it and call ReplayObserver in the same transaction: see the package's documentation.
 	// Otherwise an event that is handled between the two steps counts twice.
 	//
 	// The observer of a projection can't be replayed: that is a [*countersign.MalformedError]. To rebuild a

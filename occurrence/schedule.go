@@ -39,7 +39,7 @@ type Schedule struct {
 	// Or it is one of @hourly, @daily, @weekly, @monthly and @yearly, or an interval such as "@every 30s", which is
 	// counted from 1970 in UTC. It can begin with a time zone: "CRON_TZ=Europe/Berlin 0 8 * * MON-FRI".
 	// In the day of the month, L is the last day, and L-2 is two days before it.
-	// If neither field for days is *, a day needs to match only one of them. See docs/reference/schedules.md.
+	// If neither field for days is *, a day needs to match only one of them. See docs/guides/schedules.md.
 	Cron string
 	// TimeZone is a name such as "Europe/Berlin"; empty is UTC. When clocks change, a tick at a fixed hour
 	// still comes once. A schedule for all 24 hours follows the clock, so it ticks in a repeated hour too.

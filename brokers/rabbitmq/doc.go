@@ -23,6 +23,12 @@
 //     headers Countersign-Exchange and Countersign-Routing-Key with the sender's values, unless the letter has them.
 //   - The letter is older than the records that you keep. Check that it has had no effect, and give it the current time
 //     as its Timestamp.
+//
+// # The delayed exchange
+//
+// Set the header x-delay in [Options].Prepare, publish directly to that exchange, and give the publisher's user the
+// permission to configure it. Bind the queue first, because that exchange drops a message that has none when its delay
+// ends, and tells nobody.
 package rabbitmq
 
 // The headers of a message. A message also has the [relay.TraceHeaders].

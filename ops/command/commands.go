@@ -158,7 +158,7 @@ var commands = []command{
 		},
 	},
 	{
-		name: "prune", about: "Delete old records. A message that comes again after that is refused, so read about retention first.", example: "-answers 30d -inbox 30d -jobs 7d",
+		name: "prune", about: "Delete old records. A message that comes again after that is refused or handled again, so read about retention first.", example: "-answers 30d -inbox 30d -jobs 7d",
 		access: Write, run: prune, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			dryRun(o, f)

@@ -129,4 +129,9 @@
 // Job kinds and named limits are on the shard that has the shard key p = 0, which most requests also read. A new shard
 // stays empty until another one has 384 MB more of the store, which is the balancer's default threshold. To fill it
 // sooner, use sh.moveRange.
+//
+// # A full disk
+//
+// A commit that fails for lack of space can have an unknown outcome. Unlike on the other databases, it then counts as
+// an attempt of its job or message.
 package mongo
