@@ -13,7 +13,6 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
-	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 )
 
@@ -35,7 +34,7 @@ func TestManyRelaysRarelyChooseTheSameOwners(t *testing.T) {
 	tier.Slow(t)
 	const relays, claims, owners = 32, 15, 4
 	synctest.Test(t, func(t *testing.T) {
-		shared := memory.New().Store
+		shared := usedStore(t).Store // or each relay would take part in the backfill, which reads owners too
 		commitOwnersOfKind(t, shared, "mail", relays*claims*owners+1000)
 		distant := &lateReplies{Driver: engine.DriverOf(shared)}
 		var wg sync.WaitGroup
@@ -50,6 +49,7 @@ func TestManyRelaysRarelyChooseTheSameOwners(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		assert.Less(t, float64(distant.reads.Load())/(relays*claims), 3.0, "a claim reads one page, and looks for other kinds")
+		t.Log(float64(distant.reads.Load()) / (relays * claims))
+		assert.Less(t, float64(distant.reads.Load())/(relays*claims), 2.5, "a claim reads one page, and looks for other kinds")
 	})
 }

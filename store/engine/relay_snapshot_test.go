@@ -44,8 +44,7 @@ func (d *backedUpDriver) Transact(ctx context.Context, body func(context.Context
 func (d *backedUpDriver) Read(ctx context.Context, reads ...*driver.Read) error {
 	err := d.Driver.Read(ctx, reads...)
 	for _, r := range reads {
-		// The walks that find new kinds are left out. They get a share of the time, which stands still here.
-		isRange := r.Table.Name == "timers" || r.Index != nil && r.Index.Name == "owners_due" && r.Equal > 0
+		isRange := r.Table.Name == "timers" || r.Index != nil && r.Index.Name == "owners_due" && (r.Equal > 0 || r.Below != nil)
 		if isRange && d.entries[r.Table] != nil {
 			d.scan(ctx, r)
 		}
@@ -71,9 +70,10 @@ func (d *backedUpDriver) scan(ctx context.Context, r *driver.Read) {
 		if r.Until != nil {
 			until = r.Until[i]
 		}
+		isNeeded := func(e indexEntry) bool { return e.at <= until && (r.Below == nil || e.kind < r.Below[i]) }
 		var end []any // the last entry of a full page
 		for n := range one.Found.Len() {
-			if e := entryOf(r.Table, r.Shown(), one.Found.Row(n)); e.at <= until {
+			if e := entryOf(r.Table, r.Shown(), one.Found.Row(n)); isNeeded(e) {
 				copy(r.Add(), one.Found.Row(n))
 				if n == r.Limit-1 {
 					end = key(e)
@@ -83,7 +83,7 @@ func (d *backedUpDriver) scan(ctx context.Context, r *driver.Read) {
 		for _, e := range d.entries[r.Table] {
 			k := key(e)
 			isAfterStart := r.After == 0 || driver.Compare(k[:min(len(k), len(given))], given) > 0
-			isInRange := driver.Compare(k[:r.Equal], given[:r.Equal]) == 0 && isAfterStart && e.at <= until
+			isInRange := driver.Compare(k[:r.Equal], given[:r.Equal]) == 0 && isAfterStart && isNeeded(e)
 			if isInRange && (end == nil || driver.Compare(k, end) <= 0) {
 				d.read++
 			}
@@ -237,6 +237,10 @@ func TestNothingElseWaitsBesideAnOldSnapshot(t *testing.T) {
 			sendLate(o)
 			return 0
 		},
+		"a new kind": func(o *backedUpOutbox) time.Duration {
+			o.send(1, relay.Message{Kind: "payout", Payload: []byte("it")})
+			return 0
+		},
 		"a key that was busy": func(o *backedUpOutbox) time.Duration {
 			o.send(20, relay.Message{Key: "busy"})
 			for range 20 {
@@ -267,6 +271,19 @@ func TestNothingElseWaitsBesideAnOldSnapshot(t *testing.T) {
 			assert.Equal(t, 20*time.Millisecond, time.Since(due), name)
 		})
 	}
+}
+
+func TestBacklogsBesideAnOldSnapshotHideNoNewKind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := newBackedUpOutbox(t, relay.ClaimEffects{KindLimits: map[string]int{"alert": 0, "hook": 0}})
+		o.keepUp(80, "")
+		o.send(40, relay.Message{Kind: "alert"})
+		o.send(40, relay.Message{Kind: "hook"})
+		o.send(1, relay.Message{Kind: "invoice", Payload: []byte("it")})
+		sent := time.Now()
+		assert.Equal(t, []string{"it"}, o.publish())
+		assert.Less(t, time.Since(sent), 200*time.Millisecond)
+	})
 }
 
 func TestClaimReadsNoMoreWithTenTimesTheKinds(t *testing.T) {

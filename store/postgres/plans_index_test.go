@@ -196,6 +196,9 @@ func readCase(q driver.Query, limit int, random *rand.Rand) planCase {
 	if q.After > 0 && q.Table.Columns[q.Order()[q.Equal]].Type == driver.Integer && sometimes() {
 		read.Until = slices.Repeat([]int64{5}, read.LookUps.Len())
 	}
+	if q.After > 0 && q.Table.Columns[q.Order()[q.Equal]].Type == driver.Text && sometimes() {
+		read.Below = slices.Repeat([]string{"5"}, read.LookUps.Len())
+	}
 	return planCase{Planned: postgres.PlannedRead(read), query: &q}
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/countersign/countersign/internal/timer"
@@ -38,53 +37,10 @@ type offer struct {
 	kinds   []string // of the claim that has skipped the owner
 	storeID string
 
-	isMissed bool           // the transaction has ended without a claim; offers.mu guards it
-	claims   chan claimBody // gets the claim that has taken the offer
-	result   chan error     // gets the end of the transaction
-	cancel   context.CancelFunc
-}
-
-// A claimBody runs a claim in a transaction that has locked its owner.
-type claimBody func(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error
-
-// offers has those that no claim has taken, the oldest first. It is safe for concurrent use.
-type offers struct {
-	mu  sync.Mutex
-	all []*offer // one of each owner at most
-}
-
-func (s *offers) add(o *offer) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.all = slices.DeleteFunc(s.all, func(old *offer) bool { return old.owner == o.owner })
-	s.all = append(s.all, o)
-}
-
-// take removes an offer for these kinds, and returns it or nil. It prefers one that is open.
-func (s *offers) take(kinds []string) *offer {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	i := slices.IndexFunc(s.all, func(o *offer) bool { return slices.Equal(o.kinds, kinds) && !o.isMissed })
-	if i < 0 {
-		i = slices.IndexFunc(s.all, func(o *offer) bool { return slices.Equal(o.kinds, kinds) })
-	}
-	if i < 0 {
-		return nil
-	}
-	o := s.all[i]
-	s.all = slices.Delete(s.all, i, i+1)
-	return o
-}
-
-// miss marks an offer as missed. It returns false if a claim has taken it.
-func (s *offers) miss(o *offer) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !slices.Contains(s.all, o) {
-		return false
-	}
-	o.isMissed = true
-	return true
+	claims chan *effectClaim // has no buffer, so a claim can only enter while the offer is open
+	closed chan struct{}     // when it is no longer open
+	result chan error        // gets the end of the transaction
+	cancel context.CancelFunc
 }
 
 // noteSkipped is step 1. c has ended.
@@ -110,10 +66,8 @@ var (
 func (r *Relays) offerWhenLocked(o *offer) (gotLock bool) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	o.cancel = cancel
-	o.claims = make(chan claimBody, 1)
-	o.result = make(chan error, 1)
-	var claim claimBody
+	o.claims, o.closed, o.result, o.cancel = make(chan *effectClaim), make(chan struct{}), make(chan error, 1), cancel
+	var claim *effectClaim
 	result := unknownClaim(errOfferPanicked)
 	defer func() { o.result <- result }() // also after a panic, or a claim that has taken the offer would wait for ever
 	result = txn.AwaitOwner(ctx, r.db, o.owner, func(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
@@ -126,14 +80,15 @@ func (r *Relays) offerWhenLocked(o *offer) (gotLock bool) {
 		if claim == nil {
 			return errOfferMissed
 		}
-		return claim(ctx, tx, owner)
+		return claim.executeFor(ctx, tx, owner)
 	}, unknownClaim)
 	return gotLock
 }
 
 // awaitClaim opens an offer, and returns the claim that takes it, or nil.
-func (r *Relays) awaitClaim(o *offer) claimBody {
-	r.offers.add(o)
+func (r *Relays) awaitClaim(o *offer) *effectClaim {
+	defer close(o.closed)
+	r.offers.Store(o.owner, o)
 	r.changed(ownerrows.EffectsNotice)
 	due, stopTimer := timer.Start(offerTime)
 	defer stopTimer()
@@ -141,31 +96,29 @@ func (r *Relays) awaitClaim(o *offer) claimBody {
 	case claim := <-o.claims:
 		return claim
 	case <-due:
-	}
-	if r.offers.miss(o) {
 		return nil
 	}
-	return <-o.claims
 }
 
 // claimOffered is step 3. It returns nothing if there is no offer.
-func (r *Relays) claimOffered(ctx context.Context, req relay.ClaimEffects) ([]relay.Claimed, error) {
-	mayClaim := r.batcher.IsRemote() && r.db.Writable(ctx) == nil
-	if !mayClaim {
-		return nil, nil
+func (r *Relays) claimOffered(ctx context.Context, req relay.ClaimEffects) (_ []relay.Claimed, err error) {
+	var o *offer
+	for owner, value := range r.offers.Range {
+		if slices.Equal(value.(*offer).kinds, req.Kinds) && r.db.Writable(ctx) == nil && r.offers.CompareAndDelete(owner, value) {
+			o = value.(*offer)
+			break
+		}
 	}
-	o := r.offers.take(req.Kinds)
 	if o == nil {
 		return nil, nil
 	}
 	c := &effectClaim{request: req, storeID: o.storeID, isolation: r.isolation}
-	var err error
-	if o.isMissed {
-		err = txn.AwaitOwner(ctx, r.db, o.owner, c.executeFor, unknownClaim)
-	} else {
+	select {
+	case o.claims <- c:
 		defer context.AfterFunc(ctx, o.cancel)()
-		o.claims <- c.executeFor
 		err = <-o.result
+	case <-o.closed:
+		err = txn.AwaitOwner(ctx, r.db, o.owner, c.executeFor, unknownClaim)
 	}
 	if err != nil {
 		c.begin()

@@ -15,14 +15,14 @@ import (
 // dueOwners are what a claim has found due, before its transaction. The rows have only the [dueColumns].
 type dueOwners struct {
 	all      map[int64]bool               // the keys of byKind and suspects
-	byKind   map[string][]schema.OwnerRow // the oldest first; it has each kind that was seen, also if none of it is due
+	byKind   map[string][]schema.OwnerRow // the oldest first
+	firstAt  map[string]int64             // the earliest time of each kind that was seen, also if none of it is due
 	suspects []schema.OwnerRow            // that have a risk, if the claim separates those
 	timers   []schema.TimerRow            // the first of each range that has a due one
 
 	now     time.Time     // the store's, at the last read
 	next    time.Duration // until others are due
 	hasMore bool          // a larger page may find more
-	reuses  int           // see [longQueues]
 
 	hasLeaseAhead bool // see [clockRepair]
 }
@@ -37,12 +37,14 @@ func (d *dueOwners) add(owners []schema.OwnerRow, timers []schema.TimerRow, req 
 		}
 	}
 	counts = map[string]int{}
-	for i, row := range owners {
+	for _, row := range owners {
 		kind := row.Kind()
+		if first, isSeen := d.firstAt[kind]; !isSeen || row.Lease.At.UnixMicro() < first {
+			txn.Put(&d.firstAt, kind, row.Lease.At.UnixMicro())
+		}
 		d.hasLeaseAhead = d.hasLeaseAhead || row.Lease.IsAhead(d.now)
 		if !row.IsDue(d.now) {
 			d.next = min(d.next, row.Lease.At.Sub(d.now))
-			txn.Put(&d.byKind, kind, d.byKind[kind])
 			continue
 		}
 		counts[kind]++
@@ -50,8 +52,6 @@ func (d *dueOwners) add(owners []schema.OwnerRow, timers []schema.TimerRow, req 
 		case d.all[row.Key]: // two pages can overlap
 		case req.SeparateSuspects && risk != isolation.Ordinary:
 			d.suspects = append(d.suspects, row)
-		case row.DueKind == owners[len(owners)-1].DueKind: // the rest of the page is of its kind
-			txn.Put(&d.byKind, kind, append(slices.Grow(d.byKind[kind], len(owners)-i), row))
 		default:
 			txn.Put(&d.byKind, kind, append(d.byKind[kind], row))
 		}
@@ -95,37 +95,6 @@ func (d *dueOwners) choose(req relay.ClaimEffects) (chosen []schema.OwnerRow) {
 		best.room--
 	}
 	return chosen
-}
-
-// longQueues is a search that has found more owners of each due kind than a claim takes. A claim then only locks
-// windows. So the next ones need no search, and work that turns up meanwhile waits for a few claims.
-type longQueues struct {
-	due    *dueOwners
-	relay  string
-	kinds  []string
-	readAt time.Time // by the clock of the process
-	now    time.Time // by that of the store
-}
-
-const (
-	mostReuses = 4
-	reuseTime  = 100 * time.Millisecond
-)
-
-// serve reports whether a claim can do without a search, and prepares due for it.
-func (q *longQueues) serve(req relay.ClaimEffects) bool {
-	d, age := q.due, time.Since(q.readAt)
-	hasRoom := false
-	for kind, owners := range d.byKind {
-		if len(owners) > 0 && len(owners) <= req.Owners {
-			return false
-		}
-		hasRoom = hasRoom || len(owners) > 0 && roomOf(req.KindLimits, kind, req.Owners) > 0
-	}
-	d.reuses++
-	d.now = q.now.Add(age)
-	isSame := req.Wait > 0 && req.Relay == q.relay && slices.Equal(req.Kinds, q.kinds)
-	return isSame && hasRoom && d.reuses <= mostReuses && age < min(d.next, reuseTime) && len(d.suspects)+len(d.timers) == 0
 }
 
 // roomOf returns the limit of a kind, or otherwise if it has none.

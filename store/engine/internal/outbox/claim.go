@@ -43,19 +43,8 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 	if claimed, err := r.claimOffered(ctx, req); err != nil || len(claimed) > 0 {
 		return claimed, 0, err
 	}
-	if last := r.lastSearch.Swap(nil); last != nil && last.serve(req) {
-		found := r.choose(last.due, req)
-		c, err := r.leaseSome(ctx, req, last.due, found)
-		if len(c.claimed) == len(found) {
-			r.lastSearch.Store(last)
-		}
-		if err != nil || len(c.claimed) > 0 {
-			return c.claimed, 0, err
-		}
-	}
 	hasQueuedTimers := false
 	for limit := req.Owners + spareRows; ; {
-		began := time.Now()
 		due, err := r.findDue(ctx, req, limit)
 		if err != nil {
 			return nil, 0, err
@@ -82,9 +71,6 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		case err != nil:
 			return nil, 0, err
 		case len(c.claimed) > 0:
-			if c.hasWindows && r.optimists == nil { // after a conflict, those need candidates
-				r.lastSearch.Store(&longQueues{due: due, relay: req.Relay, kinds: slices.Clone(req.Kinds), readAt: began, now: due.now})
-			}
 			return c.claimed, due.next, nil
 		case c.hasWrites || c.held < len(found): // the others had nothing any more
 		case canGrow && !c.hasWindows:
@@ -123,7 +109,7 @@ func (r *Relays) leaseSome(ctx context.Context, req relay.ClaimEffects, due *due
 		}
 		return c, err
 	}
-	skipped := locks.skipped()
+	skipped := slices.DeleteFunc(slices.Clone(locks.candidates), func(owner schema.OwnerRow) bool { return locks.isLocked[owner.Key] })
 	c.held += len(skipped)
 	r.noteSkipped(c, locks.locked, skipped)
 	r.finishClaim(ctx, c)

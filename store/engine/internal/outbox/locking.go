@@ -115,24 +115,3 @@ func (l *claimLocks) noteConflict() {
 		l.candidates = l.locked
 	}
 }
-
-// skipped returns the candidates that the transaction has not locked.
-func (l *claimLocks) skipped() []schema.OwnerRow {
-	if l.due.reuses > 0 { // they were claimed long ago
-		return nil
-	}
-	return without(l.candidates, func(owner schema.OwnerRow) bool { return l.isLocked[owner.Key] })
-}
-
-// without returns the owners that are not left out. It changes none, and copies them only if it has to.
-func without(owners []schema.OwnerRow, isLeftOut func(schema.OwnerRow) bool) (rest []schema.OwnerRow) {
-	if !slices.ContainsFunc(owners, isLeftOut) {
-		return owners
-	}
-	for _, owner := range owners {
-		if !isLeftOut(owner) {
-			rest = append(rest, owner)
-		}
-	}
-	return rest
-}

@@ -66,17 +66,6 @@ func (o *settledOwner) firstQueued() (first durable.Effect, isKnown bool) {
 	return durable.Effect{}, o.isWhole
 }
 
-// inferRun fills in the run of a key that has only ever had one message, if that is still queued. It reports whether
-// it has. Most keys are like that, and their settlements read only the owner's row.
-func (o *settledOwner) inferRun() bool {
-	if !o.IsReserved() || o.Position != 1 || o.DueKind == "" || o.Lease.Relay == "" {
-		return false
-	}
-	o.run = []effectState{{ID: o.Lease.EffectID, Kind: o.Kind(), AcceptedAt: 1, Phase: schema.EffectQueued}}
-	o.isWhole = true
-	return true
-}
-
 // takeGivenRun fills in the run of a key from what its relay was given, if all of that is known to be still queued. It
 // reports whether it has. That holds while no message of the key may have been published before: see [distrustGiven].
 func (o *settledOwner) takeGivenRun(epoch uint64, given []relay.Publication) bool {
@@ -108,7 +97,7 @@ func readRuns(ctx context.Context, tx driver.Tx, owners map[int64]*settledOwner,
 	isAsked := make(map[int64]bool, len(owners))
 	for _, s := range all {
 		o := s.owner
-		if o == nil || o.takeGivenRun(s.request.Epoch, s.given) || o.inferRun() {
+		if o == nil || o.takeGivenRun(s.request.Epoch, s.given) {
 			continue
 		}
 		if !isAsked[o.Key] {

@@ -37,6 +37,7 @@ type dueSearch struct {
 	request       relay.ClaimEffects
 	limit         int // about so many owners make a page
 	due           *dueOwners
+	look          *look // or nil
 	hasReadTimers bool
 }
 
@@ -61,21 +62,24 @@ func (r *Relays) findDue(ctx context.Context, req relay.ClaimEffects, limit int)
 	return s.due, err
 }
 
-func (s *dueSearch) run(ctx context.Context, takesShortcut bool) error {
-	s.due = &dueOwners{next: time.Hour}
-	s.hasReadTimers = false
-	if len(s.request.Kinds) > 0 {
-		return s.readKinds(ctx, slices.Compact(slices.Sorted(slices.Values(s.request.Kinds))), takesShortcut)
-	}
-	if !takesShortcut {
+func (s *dueSearch) run(ctx context.Context, takesShortcut bool) (err error) {
+	s.due, s.look, s.hasReadTimers = &dueOwners{next: time.Hour}, nil, false
+	kinds := slices.Compact(slices.Sorted(slices.Values(s.request.Kinds)))
+	switch {
+	case !takesShortcut && len(kinds) == 0:
 		return s.walk(ctx)
+	case !takesShortcut:
+		return s.readKinds(ctx, kinds)
 	}
-	if kinds, areFresh := s.shortcut.knownKinds(); areFresh {
-		return s.readKinds(ctx, kinds, true)
+	if s.look, err = s.shortcut.begin(ctx, s.db, len(kinds) == 0); err != nil {
+		return err
 	}
-	began := time.Now()
-	err := s.walk(ctx)
-	s.shortcut.addKinds(maps.Keys(s.due.byKind), began)
+	if len(kinds) == 0 {
+		kinds = s.look.known
+	}
+	if err = s.readKinds(ctx, kinds); err == nil {
+		s.look.end(s.due)
+	}
 	return err
 }
 
@@ -88,7 +92,7 @@ func (s *dueSearch) walk(ctx context.Context) error {
 	for n := 0; n < mostPages && (n < fewPages || !s.hasEnough()); n++ {
 		page := table.Find(firstDue, after)
 		page.Limit = s.limit
-		counts, err := s.read(ctx, page, nil)
+		counts, err := s.read(ctx, page)
 		switch {
 		case err != nil || page.Found.Len() < page.Limit && resumed == nil:
 			return err
@@ -117,22 +121,16 @@ func behindKind(kind string) schema.OwnerRow {
 
 // readKinds adds owners of the kinds that have room, from a random one on, until the claim has enough. Several kinds
 // share a page. If that is too little, those that have more share another one.
-func (s *dueSearch) readKinds(ctx context.Context, kinds []string, takesShortcut bool) (err error) {
+func (s *dueSearch) readKinds(ctx context.Context, kinds []string) error {
 	kinds = slices.DeleteFunc(rotated(kinds), func(kind string) bool { return s.room(kind) == 0 })
 	for !s.hasReadTimers || len(kinds) > 0 && !s.hasEnough() {
-		var spans *spanPlan
-		if takesShortcut {
-			if spans, err = s.shortcut.begin(ctx, s.db); err != nil {
-				return err
-			}
-		}
 		group := slices.Clone(kinds[:min(len(kinds), s.limit)])
 		page := table.Find(dueOfKind)
 		page.Limit = s.limit/max(len(group), 1) + 1
 		for _, kind := range group {
-			spans.add(dueRange{kind: kind}, &page.Read, func(after int64) { page.Add(schema.DueCursor(kind, time.UnixMicro(after))) })
+			page.Add(schema.DueCursor(kind, time.UnixMicro(s.look.bound(dueRange{kind: kind}, &page.Read))))
 		}
-		counts, err := s.read(ctx, page, spans)
+		counts, err := s.read(ctx, page)
 		if err != nil {
 			return err
 		}
@@ -160,28 +158,29 @@ func (s *dueSearch) hasEnough() bool {
 	return total >= s.request.Owners
 }
 
-// read adds a page of owners, and returns how many of each kind are due. The first read also looks at the first timers.
-func (s *dueSearch) read(ctx context.Context, page *table.Read[schema.OwnerRow], spans *spanPlan) (counts map[string]int, err error) {
-	timers := table.Find(timersOfKind)
+// read adds a page of owners, and returns how many of each kind are due. The first read also looks at the first timers,
+// and into the gaps of a shortcut.
+func (s *dueSearch) read(ctx context.Context, page *table.Read[schema.OwnerRow]) (counts map[string]int, err error) {
+	timers, gaps := table.Find(timersOfKind), table.Find(firstDue)
 	switch {
 	case s.hasReadTimers:
 	case len(s.request.Kinds) == 0:
 		timers = table.Find(allTimers)
-		spans.add(dueRange{isTimers: true, isAll: true}, &timers.Read, func(after int64) { timers.Add(schema.TimerRow{At: after}) })
+		timers.Add(schema.TimerRow{At: s.look.bound(dueRange{isTimers: true, isAll: true}, &timers.Read)})
+		s.look.addGaps(gaps)
 	default:
 		for _, kind := range s.request.Kinds {
-			spans.add(dueRange{isTimers: true, kind: kind}, &timers.Read, func(after int64) { timers.Add(schema.TimerRow{Kind: kind, At: after}) })
+			timers.Add(schema.TimerRow{Kind: kind, At: s.look.bound(dueRange{isTimers: true, kind: kind}, &timers.Read)})
 		}
 	}
 	timers.Limit = 1
 	s.hasReadTimers = true
-	if err := s.db.Read(ctx, &page.Read, &timers.Read); err != nil {
+	if err := s.db.Read(ctx, &page.Read, &timers.Read, &gaps.Read); err != nil {
 		return nil, err
 	}
 	if s.due.now, err = s.db.Now(ctx); err != nil {
 		return nil, err
 	}
-	owners, first := page.Rows(), timers.Rows()
-	s.due.next = min(s.due.next, spans.end(owners, first))
-	return s.due.add(owners, first, s.request), nil
+	s.due.add(gaps.Rows(), nil, s.request)
+	return s.due.add(page.Rows(), timers.Rows(), s.request), nil
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -58,11 +57,10 @@ func (r *Relays) queueIfFree(ctx context.Context, timers []schema.TimerRow) (has
 	if len(timers) == 0 {
 		return false, nil
 	}
-	keys, kinds := map[int64]bool{}, map[string]bool{}
+	keys := map[int64]bool{}
 	for _, timer := range timers {
-		keys[timer.Owner], kinds[timer.Kind] = true, true
+		keys[timer.Owner] = true
 	}
-	r.shortcut.addKinds(maps.Keys(kinds), time.Time{})
 	var locked, skipped []schema.OwnerRow
 	err = r.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
 		free, err := ownerrows.LockFree(ctx, tx, maps.Keys(keys))

@@ -50,6 +50,9 @@ var QueueEntryStart = table.Positions(&OwnerTable.Table, QueueColumns)[0]
 // kindPrefix begins each stored kind. An effect can have the kind "", which would be stored as no value.
 const kindPrefix = ":"
 
+// BehindDueKinds is greater than each [QueueEntry].DueKind.
+const BehindDueKinds = ";"
+
 // DueKindOf returns [QueueEntry].DueKind for a kind of effects.
 func DueKindOf(kind string) string { return kindPrefix + kind }
 

@@ -10,7 +10,7 @@ import (
 )
 
 // A SnapshotReporter is a driver whose scans must step over the rows that were deleted since its oldest snapshot, such as that
-// of a backup. It obeys [github.com/countersign/countersign/store/driver.Read].Until.
+// of a backup. It obeys [github.com/countersign/countersign/store/driver.Read].Until and Below.
 type SnapshotReporter interface {
 	// OldestSnapshot returns a number that stays the same as long as that snapshot is open, or 0 if there is none.
 	OldestSnapshot(ctx context.Context) (int64, error)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"math/bits"
 	"slices"
-	"strconv"
 
 	"github.com/countersign/countersign/store/driver"
 )
@@ -20,7 +19,7 @@ func (t *Texts) Find(reads ...*driver.Read) *Statement {
 		args = lists(args, r.Table, r.Order()[:r.Equal+r.After], r.LookUps, shapes[i])
 		shapes[i].bounded = IsBounded(r)
 		if shapes[i].bounded {
-			args = append(args, boundsOf(r))
+			args = lists(args, r.Table, r.Order()[r.Equal:r.Equal+1], boundsOf(r), shapes[i])
 		}
 		if !r.Single() && !shapes[i].top {
 			if r.Limit > 0 {
@@ -110,20 +109,23 @@ func (t *Texts) Locking(q *driver.Query) *driver.Query {
 	return kept.(*driver.Query)
 }
 
-// boundsOf returns the parameter for [driver.Read].Until: a value for a single look-up, or else an array.
-func boundsOf(r *driver.Read) any {
-	if len(r.Until) == 1 {
-		return r.Until[0]
-	}
+// boundsOf returns [driver.Read].Until or Below, with a row for each look-up.
+func boundsOf(r *driver.Read) driver.Rows {
 	bounds := driver.Rows{Width: 1}
 	for _, until := range r.Until {
 		bounds.Add()[0] = until
 	}
-	return arrayOf(bounds, 0, func(b []byte, v int64) []byte { return strconv.AppendInt(b, v, 10) })
+	for _, below := range r.Below {
+		bounds.Add()[0] = below
+	}
+	return bounds
 }
 
-// IsBounded reports whether a read obeys its Until. One that waits for locks does not, because its look-ups are sorted.
-func IsBounded(r *driver.Read) bool { return r.Until != nil && (!r.Lock || r.Skip) }
+// IsBounded reports whether a read obeys its Until, or a Below that bounds each look-up. One that waits for locks does
+// not, because its look-ups are sorted.
+func IsBounded(r *driver.Read) bool {
+	return (r.Until != nil || r.Below != nil && !slices.Contains(r.Below, "")) && (!r.Lock || r.Skip)
+}
 
 // DeleteAll returns the statement that deletes the rows whose keys begin with key, and counts them.
 func (t *Texts) DeleteAll(table *driver.Table, key []any) *Statement {

@@ -11,7 +11,7 @@ type shape struct {
 	nulls   columnSet // the columns of a single new row that have no value, and so no parameter
 	zeros   columnSet // likewise for those that are 0
 	top     bool      // only the first row is wanted
-	bounded bool      // each look-up has one more value: see [driver.Read].Until
+	bounded bool      // each look-up has one more value: see [driver.Read].Until and Below
 	role    role      // or 0
 
 	increments bool // an update adds to the first column that it sets
