@@ -14,7 +14,7 @@ import (
 	"github.com/countersign/countersign/store/memory"
 )
 
-func TestBacklogHidesANewKindFromNoClaim(t *testing.T) {
+func TestBacklogHidesANewKindOnlyFromAFewClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()
 		defer func() { require.NoError(t, db.Close()) }()
@@ -22,7 +22,7 @@ func TestBacklogHidesANewKindFromNoClaim(t *testing.T) {
 			require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "mail", Key: strconv.Itoa(i)}))
 		}
 		var kinds []string
-		for i := range 2 {
+		for i := range 6 {
 			claimed, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Owners: 2, KindLimits: map[string]int{"mail": 2}, Wait: time.Minute})
 			require.NoError(t, err)
 			require.Len(t, claimed, 2)

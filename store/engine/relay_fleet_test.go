@@ -49,7 +49,6 @@ func TestManyRelaysRarelyChooseTheSameOwners(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		t.Log(float64(distant.reads.Load()) / (relays * claims))
 		assert.Less(t, float64(distant.reads.Load())/(relays*claims), 2.5, "a claim reads one page, and looks for other kinds")
 	})
 }

@@ -25,6 +25,11 @@ type dueOwners struct {
 	hasMore bool          // a larger page may find more
 
 	hasLeaseAhead bool // see [clockRepair]
+
+	// See [dueOwners.serves].
+	kinds  []string  // of the request
+	readAt time.Time // by the clock of the process
+	reuses int
 }
 
 // add adds the rows that are due, and returns the number of those owners by kind.
@@ -95,6 +100,25 @@ func (d *dueOwners) choose(req relay.ClaimEffects) (chosen []schema.OwnerRow) {
 		best.room--
 	}
 	return chosen
+}
+
+const (
+	mostReuses = 4
+	reuseTime  = 100 * time.Millisecond
+)
+
+// serves reports whether a claim can reuse an earlier search, which saves a tenth of its cost. That must have found
+// more owners of each due kind than the claim takes, so that it only locks windows. Work that has turned up since
+// waits for a few claims.
+func (d *dueOwners) serves(req relay.ClaimEffects) (hasRoom bool) {
+	for kind, owners := range d.byKind {
+		if len(owners) <= req.Owners {
+			return false
+		}
+		hasRoom = hasRoom || roomOf(req.KindLimits, kind, req.Owners) > 0
+	}
+	isFresh := d.reuses < mostReuses && time.Since(d.readAt) < min(d.next, reuseTime)
+	return hasRoom && isFresh && req.Wait > 0 && slices.Equal(req.Kinds, d.kinds) && len(d.suspects)+len(d.timers) == 0
 }
 
 // roomOf returns the limit of a kind, or otherwise if it has none.

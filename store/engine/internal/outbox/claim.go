@@ -71,8 +71,11 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		case err != nil:
 			return nil, 0, err
 		case len(c.claimed) > 0:
+			if len(c.claimed) == len(found) && r.optimists == nil { // after a conflict, those need fresh candidates
+				r.lastSearch.Store(due)
+			}
 			return c.claimed, due.next, nil
-		case c.hasWrites || c.held < len(found): // the others had nothing any more
+		case c.hasWrites || c.held < len(found) || due.reuses > 0: // the others had nothing any more
 		case canGrow && !c.hasWindows:
 			limit *= 4
 		default:
@@ -111,7 +114,9 @@ func (r *Relays) leaseSome(ctx context.Context, req relay.ClaimEffects, due *due
 	}
 	skipped := slices.DeleteFunc(slices.Clone(locks.candidates), func(owner schema.OwnerRow) bool { return locks.isLocked[owner.Key] })
 	c.held += len(skipped)
-	r.noteSkipped(c, locks.locked, skipped)
+	if due.reuses == 0 { // else they were claimed long ago
+		r.noteSkipped(c, locks.locked, skipped)
+	}
 	r.finishClaim(ctx, c)
 	return c, nil
 }

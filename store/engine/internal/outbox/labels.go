@@ -21,7 +21,9 @@ func readWithLabels(
 ) ([]schema.EffectRow, effectLabels, error) {
 	anyLabel := table.Find(schema.LabelsOfKind)
 	anyLabel.Limit = 1
-	_, asksFirst := tx.(contended.Tx)
+	_, skipsLocks := tx.(contended.Tx)
+	_, isOptimist := tx.(contended.Optimist)
+	asksFirst := skipsLocks || isOptimist
 	if asksFirst {
 		anyLabel.Add(schema.LabelRow{LabelledKey: inspect.LabelledKey{Kind: inspect.LabelledMessage}})
 	}

@@ -43,6 +43,10 @@ type dueSearch struct {
 
 // findDue reads what is due for a claim, in pages of limit rows.
 func (r *Relays) findDue(ctx context.Context, req relay.ClaimEffects, limit int) (*dueOwners, error) {
+	if last := r.lastSearch.Swap(nil); last != nil && last.serves(req) {
+		last.reuses++
+		return last, nil
+	}
 	s := dueSearch{Relays: r, request: req, limit: limit}
 	takesShortcut := r.shortcut.isOpen(ctx)
 	err := s.run(ctx, takesShortcut)
@@ -63,7 +67,8 @@ func (r *Relays) findDue(ctx context.Context, req relay.ClaimEffects, limit int)
 }
 
 func (s *dueSearch) run(ctx context.Context, takesShortcut bool) (err error) {
-	s.due, s.look, s.hasReadTimers = &dueOwners{next: time.Hour}, nil, false
+	s.due = &dueOwners{next: time.Hour, kinds: slices.Clone(s.request.Kinds), readAt: time.Now()}
+	s.look, s.hasReadTimers = nil, false
 	kinds := slices.Compact(slices.Sorted(slices.Values(s.request.Kinds)))
 	switch {
 	case !takesShortcut && len(kinds) == 0:
