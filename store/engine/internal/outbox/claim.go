@@ -112,9 +112,9 @@ func (r *Relays) leaseSome(ctx context.Context, req relay.ClaimEffects, due *due
 		}
 		return c, err
 	}
-	skipped := slices.DeleteFunc(slices.Clone(locks.candidates), func(owner schema.OwnerRow) bool { return locks.isLocked[owner.Key] })
-	c.held += len(skipped)
-	if due.reuses == 0 { // else they were claimed long ago
+	if due.reuses == 0 { // else the candidates were claimed long ago
+		skipped := slices.DeleteFunc(slices.Clone(locks.candidates), func(owner schema.OwnerRow) bool { return locks.isLocked[owner.Key] })
+		c.held += len(skipped)
 		r.noteSkipped(c, locks.locked, skipped)
 	}
 	r.finishClaim(ctx, c)
