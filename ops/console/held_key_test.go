@@ -41,6 +41,15 @@ func TestOperatorsLearnForWhichParkedMessageAKeyWaits(t *testing.T) {
 	assert.Contains(t, story.Items[0].Note, "It waits for the parked message "+string(subjectOf("placed")))
 	assert.Contains(t, story.Items[1].Note, "1 more message waits behind it.")
 
+	story, err = ops.Show(ctx, db, countersign.NewSubject(countersign.OwnerSubject, relay.OwnerOfKey("42")), ops.ShowOptions{})
+	require.NoError(t, err)
+	waiting := story.Items[len(story.Items)-1]
+	assert.Contains(t, waiting.Note, "It waits for the parked message "+string(subjectOf("placed")))
+	pending, err := ops.List(ctx, db, ops.Filter{Kind: countersign.EffectSubject, State: "pending"})
+	require.NoError(t, err)
+	require.Len(t, pending.Items, 1)
+	assert.Equal(t, "the parked message "+string(subjectOf("placed")), pending.Items[0].WaitsFor)
+
 	monitor := observe.New(db, observe.Options{})
 	assert.Contains(t, get(monitor.Handler(observe.Limits{Stuck: true})), "wait for a parked one: 1")
 	assert.Contains(t, get(monitor.Handler(observe.Limits{EffectAge: time.Nanosecond})), "behind a parked one")
