@@ -43,6 +43,7 @@ ALTER TABLE {s}.owners
   ADD COLUMN given bigint,
   ADD COLUMN through bigint,
   ADD COLUMN held_at bigint;
+COMMENT ON COLUMN {s}.owners.mode IS '1 event history, 2 snapshot, 3 a key of sent messages';
 COMMENT ON COLUMN {s}.owners.due_kind IS 'a colon, and the kind of its first queued effect; null if a relay could publish nothing';
 COMMENT ON COLUMN {s}.owners.due_at IS 'when a relay can claim it: now, after a delay, or when the lease ends. Unix time in µs';
 COMMENT ON COLUMN {s}.owners.epoch IS 'grows with each claim of a relay';
@@ -52,7 +53,7 @@ COMMENT ON COLUMN {s}.owners.attempts IS 'to publish that effect';
 COMMENT ON COLUMN {s}.owners.last_error IS 'of that effect';
 COMMENT ON COLUMN {s}.owners.given IS 'the last lease has effects up to this position';
 COMMENT ON COLUMN {s}.owners.through IS 'effects up to this position may have been published';
-COMMENT ON COLUMN {s}.owners.held_at IS 'the position of the parked message for which later messages with this key wait';
+COMMENT ON COLUMN {s}.owners.held_at IS 'the position of the parked message for which later ones wait. Only a key of sent messages has it: mode 3, or moved 2';
 CREATE INDEX owners_due ON {s}.owners (due_kind, due_at, owner_key) WHERE due_kind IS NOT NULL AND due_at IS NOT NULL;
 
 -- The leases that are in use keep their attempts. The backfill then fills in due_kind, and the timers.

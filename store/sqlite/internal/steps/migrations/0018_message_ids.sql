@@ -26,7 +26,7 @@ ALTER TABLE {p}owners ADD COLUMN attempts INTEGER /* to publish that effect */;
 ALTER TABLE {p}owners ADD COLUMN last_error TEXT /* of that effect */;
 ALTER TABLE {p}owners ADD COLUMN given INTEGER /* the last lease has effects up to this position */;
 ALTER TABLE {p}owners ADD COLUMN through INTEGER /* effects up to this position may have been published */;
-ALTER TABLE {p}owners ADD COLUMN held_at INTEGER /* the position of the parked message for which later messages with this key wait */;
+ALTER TABLE {p}owners ADD COLUMN held_at INTEGER /* the position of the parked message for which later ones wait. Only a key of sent messages has it: mode 3, or moved 2 */;
 CREATE INDEX {p}owners_due ON {p}owners (due_kind, due_at, owner_key) WHERE due_kind IS NOT NULL AND due_at IS NOT NULL;
 
 -- The leases that are in use keep their attempts. The backfill then fills in due_kind, and the timers.
