@@ -29,8 +29,8 @@ func (f Faults) Commit() (refused, lost error) {
 	return f(true)
 }
 
-// Wrap returns the driver with faults in its transactions. The transaction of a [Guesser] stays one, so
-// the store takes the same optimistic path as without faults.
+// Wrap returns the driver with faults in its transactions. The transaction of a [Guesser] or a [Purger] stays one, so
+// the store takes the same paths as without faults.
 //
 // A guess commits by itself, so Commit is asked before it. If the guess is wrong and the request
 // then writes nothing, that has used up a fault. To prevent this, a Guesser can have a method
@@ -61,6 +61,9 @@ func (d *faulty) Transact(ctx context.Context, body func(context.Context, Tx) er
 		var wrapped Tx = observed
 		if guesser, ok := tx.(Guesser); ok {
 			wrapped = &faultyGuesser{writingTx: observed, guesser: guesser, commit: commit}
+		}
+		if purger, ok := tx.(Purger); ok {
+			wrapped = withPurge(wrapped, writingPurge{purger, observed})
 		}
 		if err := body(ctx, wrapped); err != nil || !observed.wrote {
 			return err
@@ -138,4 +141,31 @@ func (t *writingTx) Write(ctx context.Context, writes ...Write) error {
 func (t *writingTx) DeleteAll(ctx context.Context, table *Table, key ...any) (int, error) {
 	t.wrote = true
 	return t.Tx.DeleteAll(ctx, table, key...)
+}
+
+// A writingPurge adds the method of a [Purger] to a writingTx.
+type writingPurge struct {
+	purger   Purger
+	observed *writingTx
+}
+
+func (w writingPurge) Purge(ctx context.Context, purges ...Purge) error {
+	err := w.purger.Purge(ctx, purges...)
+	for _, p := range purges {
+		w.observed.wrote = w.observed.wrote || p.Found.Len() > 0
+	}
+	return err
+}
+
+func withPurge(tx Tx, purge writingPurge) Purger {
+	if guesser, ok := tx.(*faultyGuesser); ok {
+		return struct {
+			*faultyGuesser
+			writingPurge
+		}{guesser, purge}
+	}
+	return struct {
+		Tx
+		writingPurge
+	}{tx, purge}
 }

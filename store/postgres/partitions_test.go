@@ -50,6 +50,15 @@ func TestStatementsOnPartitions(t *testing.T) {
 		}
 	})
 
+	t.Run("so does a purge", func(t *testing.T) {
+		query := &driver.Query{Table: table, Equal: 1, Lock: true, Skip: true}
+		purged := &driver.Read{Query: query, LookUps: driver.Rows{Width: 1, Values: []any{"7", "12", "17"}}}
+		require.NoError(t, engine.DriverOf(s.Store).Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
+			return tx.(driver.Purger).Purge(ctx, driver.Purge{Read: purged})
+		}))
+		assert.ElementsMatch(t, []any{"7", "row", "12", "row", "17", "row"}, purged.Found.Values)
+	})
+
 	// The server's error names a partition, and not the table.
 	t.Run("a duplicate key is a lost race", func(t *testing.T) {
 		app := stdlib.OpenDBFromPool(s.Pool())

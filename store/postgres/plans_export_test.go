@@ -31,6 +31,9 @@ func PlannedGuess(same driver.Same) Planned {
 	return planned(newTexts().Guess([]driver.Same{same}, nil))
 }
 
+// PlannedPurge returns the statement for a purge.
+func PlannedPurge(p driver.Purge) Planned { return planned(newTexts().Purge(p)) }
+
 // PlannedDeleteAll returns the statement that deletes by the beginning of a key.
 func PlannedDeleteAll(t *driver.Table, key []any) Planned {
 	return planned(newTexts().DeleteAll(t, key))

@@ -106,6 +106,9 @@ func planCases(declared map[string]bool) (all []planCase) {
 			if len(t.Indexes) > 0 && !q.Single() {
 				all = append(all, readCase(q, 50, random))
 			}
+			if slices.Contains(purgedTables, t.Name) && (q.Index == nil && q.Single() || q.After > 0) {
+				all = append(all, purgeCase(q, random))
+			}
 		}
 		byKey := &driver.Query{Table: t, Equal: t.Key}
 		deletion := driver.Write{Change: &driver.Change{Kind: driver.Delete, Table: t}, Rows: someRows(t, t.PrimaryKey(), random)}
@@ -200,6 +203,20 @@ func readCase(q driver.Query, limit int, random *rand.Rand) planCase {
 		read.Below = slices.Repeat([]string{"5"}, read.LookUps.Len())
 	}
 	return planCase{Planned: postgres.PlannedRead(read), query: &q}
+}
+
+var purgedTables = []string{"answers", "occurrences", "occurrence_ids"}
+
+// purgeCase gives a range its end, which must be a condition of the scan and no filter.
+func purgeCase(q driver.Query, random *rand.Rand) planCase {
+	q.Lock, q.Skip = true, true
+	p := driver.Purge{Read: &driver.Read{Query: &q, LookUps: someRows(q.Table, q.Order()[:q.Equal+q.After], random)}}
+	if q.After > 0 {
+		p.Limit = 50
+		p.LookUps.Values = p.LookUps.Row(0)
+		p.AtMost = []driver.Bound{{Column: q.Order()[q.Equal], Value: p.LookUps.Values[q.Equal]}}
+	}
+	return planCase{Planned: postgres.PlannedPurge(p), query: &q}
 }
 
 // someRows returns one or two rows, with values that most rows of [fillTables] have, or none.

@@ -79,4 +79,8 @@ var Cases = []Case{
 	// Optimistic writes.
 	{"guess_is_checked", (*driverSession).checkGuesses},
 	{"guess_meets_the_faults_of_its_commit", guessWithFaults},
+
+	// Deleting along an index.
+	{"purges_delete_what_they_return", (*driverSession).checkPurges},
+	{"purges_leave_changed_rows", (*driverSession).purgeBesideChange},
 }

@@ -27,7 +27,7 @@ type driverMutant struct {
 	fresh func() drivers.OpenDriver
 }
 
-var driverMutants = slices.Concat(rowWriteMutants, queryMutants, columnMutants, uniqueIndexMutants, bodyMutants, crashingDrivers, serverMutants, guessMutants, sizeMutants)
+var driverMutants = slices.Concat(rowWriteMutants, queryMutants, columnMutants, uniqueIndexMutants, bodyMutants, crashingDrivers, serverMutants, guessMutants, purgeMutants, sizeMutants)
 
 // The cases of RunDriver that many mutants name.
 const (

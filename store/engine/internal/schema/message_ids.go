@@ -94,15 +94,19 @@ func (l AnswerLookUp) Add(handler, id string) {
 
 // Rows returns the answers with their kinds, and then an empty answer for each id that pruning has left.
 func (l AnswerLookUp) Rows() []AnswerRow {
-	rows := l.Answers.Rows()
-	if l.IDs.Found.Len() == 0 {
+	return WithMessageIDs(l.Answers.Rows(), l.IDs.Rows())
+}
+
+// WithMessageIDs completes answers with the rows that accompany them: see [AnswerLookUp.Rows].
+func WithMessageIDs(rows []AnswerRow, ids []MessageIDRow) []AnswerRow {
+	if len(ids) == 0 {
 		return rows
 	}
 	places := make(map[[2]string]int, len(rows))
 	for n, row := range rows {
 		places[[2]string{row.Handler, row.ID}] = n
 	}
-	for id := range l.IDs.Each {
+	for _, id := range ids {
 		n, hasAnswer := places[[2]string{id.Handler, id.ID}]
 		switch {
 		case hasAnswer && rows[n].AnsweredAt.Equal(id.AnsweredAt):

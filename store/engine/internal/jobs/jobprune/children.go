@@ -62,6 +62,9 @@ func (p *pruner) findFamilies(ctx context.Context, rows []schema.OccurrenceRow) 
 			parents = append(parents, flows.Member{ID: p.idOf(row), Number: row.Number})
 		}
 	}
+	if len(parents) == 0 {
+		return families{jobs: rows}, nil
+	}
 	queue := rows[0].Queue
 	family := flows.Family{DB: p.handle.DB, Scope: p.scope, Queue: queue}
 	started, err := family.FindChildren(ctx, parents, enoughChildren)

@@ -3,6 +3,7 @@ package jobprune
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"slices"
 
@@ -29,7 +30,8 @@ import (
 //   - A job that was given up is deleted together with its compensation, which has ended before it.
 //   - A flow stays until its last child is deleted: see children.go.
 
-var endedAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Show(candidateColumns))
+var endedAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number",
+	table.Show(candidateColumns+" unique_key given_up_at"))
 
 // candidateColumns are what pruning must know of a job before it locks it.
 const candidateColumns = "queue_key number trigger_id phase at idempotency_id epoch acts"
@@ -61,6 +63,7 @@ func Prune(
 	if err != nil {
 		return 0, false, err
 	}
+	p.mayPurge = true
 	if err := p.prune(ctx, old); err != nil {
 		return 0, false, err
 	}
@@ -81,6 +84,7 @@ type pruner struct {
 	freesTicks bool  // see [Prune]
 
 	sparesErased bool // the rows of erased jobs stay as they are
+	mayPurge     bool // the jobs are from [pruner.findOldest]: see purge.go
 
 	// What has committed.
 	isDone  map[uint64]bool // the numbers of the jobs that are pruned or deleted
@@ -128,10 +132,10 @@ func (p *pruner) prune(ctx context.Context, rows []schema.OccurrenceRow) error {
 			return p.failure(err)
 		}
 		// The children come first, because after a crash only their parent's history leads to them.
-		if err := p.runBatches(ctx, found.prunedChildren, nil); err != nil {
+		if err := p.runBatches(ctx, found.prunedChildren, nil, false); err != nil {
 			return p.failure(err)
 		}
-		if err := p.runBatches(ctx, found.jobs, found.children); err != nil {
+		if err := p.runBatches(ctx, found.jobs, found.children, p.mayPurge); err != nil {
 			return p.failure(err)
 		}
 		rows = found.left
@@ -147,15 +151,24 @@ func (p *pruner) failure(err error) error {
 }
 
 // runBatches runs transactions until no job is left. Each tries twice as many jobs as the last one has finished, so that it reads few
-// steps for which it has no room.
-func (p *pruner) runBatches(ctx context.Context, rows []schema.OccurrenceRow, children map[string][]uint64) error {
+// steps for which it has no room. With mayPurge, the first one can be a purge.
+func (p *pruner) runBatches(ctx context.Context, rows []schema.OccurrenceRow, children map[string][]uint64, mayPurge bool) error {
 	for size := table.PageRows; len(rows) > 0; {
 		some := rows[:min(size, table.PageRows, len(rows))]
 		var b *pruneBatch
 		err := jobqueue.Change(ctx, p.handle.DB, "prune", func(ctx context.Context, tx driver.Tx) error {
 			b = &pruneBatch{pruner: p, tx: tx, queue: some[0].Queue, children: children, lostChildren: map[string]int{}}
+			if purger, canPurge := tx.(driver.Purger); canPurge && mayPurge {
+				if err := b.purge(ctx, purger, some); err != nil || b.hasPurged {
+					return err
+				}
+			}
 			return b.run(ctx, some)
 		})
+		mayPurge = false
+		if errors.Is(err, errJobChanged) {
+			continue
+		}
 		if err != nil {
 			return err
 		}
@@ -164,7 +177,9 @@ func (p *pruner) runBatches(ctx context.Context, rows []schema.OccurrenceRow, ch
 		}
 		p.deleted += b.deletions
 		rows = slices.Concat(b.left, rows[len(some):])
-		size = max(1, 2*(len(some)-len(b.left)))
+		if !b.hasPurged {
+			size = max(1, 2*(len(some)-len(b.left)))
+		}
 	}
 	return nil
 }
