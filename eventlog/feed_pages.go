@@ -3,6 +3,8 @@ package eventlog
 import (
 	"context"
 	"time"
+
+	"github.com/countersign/countersign/internal/feedheads"
 )
 
 // A feedPager is the store of a projection's observer, if that projection works in pages. A projection has a checkpoint
@@ -12,7 +14,7 @@ type feedPager interface {
 	// returns the number of moves that it has covered, and those among them that still need a delivery, in their order.
 	// It applies no owner for which isFree is false. It can cover none while it works through a long history.
 	ApplyPages(
-		ctx context.Context, moves []Recorded, isFree func(owner string) bool, concurrency int,
+		ctx context.Context, moves []Recorded, heads feedheads.Heads, isFree func(owner string) bool, concurrency int,
 	) (covered int, undelivered []Recorded)
 }
 
@@ -25,7 +27,7 @@ type feedPager interface {
 //   - A page takes only the free places. With a Concurrency of 1, nothing runs alongside it.
 //   - h.read moves only past covered events, so the others are read again after an error.
 //   - Nothing is pending when it returns without an error.
-func (h *hold) applyFeedPages(events []Recorded) ([]Recorded, error) {
+func (h *hold) applyFeedPages(events []Recorded, heads feedheads.Heads) ([]Recorded, error) {
 	pager, hasPages := h.store.(feedPager)
 	if !hasPages || len(events) == 0 {
 		return events, nil
@@ -36,7 +38,7 @@ func (h *hold) applyFeedPages(events []Recorded) ([]Recorded, error) {
 			return nil, err
 		}
 		places := h.o.Concurrency - (len(h.running) - h.beside)
-		covered, undelivered := pager.ApplyPages(h.ctx, events, isFree, places)
+		covered, undelivered := pager.ApplyPages(h.ctx, events, heads, isFree, places)
 		h.started += covered
 		events = events[covered:]
 		if len(events) == 0 {

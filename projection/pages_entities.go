@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/checkpoints"
+	"github.com/countersign/countersign/internal/feedheads"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 )
@@ -53,13 +54,16 @@ type computation struct {
 func (*entityPager) maxOwners() int { return entityPageOwners }
 
 // applyOwners implements [pager], with one page.
-func (p *entityPager) applyOwners(ctx context.Context, owners []string, fence uint64, concurrency int) map[string]outcome {
+func (p *entityPager) applyOwners(
+	ctx context.Context, owners []string, heads feedheads.Heads, fence uint64, concurrency int,
+) map[string]outcome {
 	if len(owners) == 1 || time.Now().Before(p.pausedUntil) { // a page of one saves nothing
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, eventlog.DefaultDeliveryTimeout)
 	defer cancel()
-	outcomes, err := p.applyPage(ctx, owners, fence, concurrency)
+	read := checkpoints.ReadBacklogs{Projection: p.name, Owners: owners, Heads: heads, WithEntries: true}
+	outcomes, err := p.applyPage(ctx, read, fence, concurrency)
 	if err != nil {
 		logFailedPage(ctx, p.logger, err)
 		return nil
@@ -68,9 +72,9 @@ func (p *entityPager) applyOwners(ctx context.Context, owners []string, fence ui
 }
 
 func (p *entityPager) applyPage(
-	ctx context.Context, owners []string, fence uint64, concurrency int,
+	ctx context.Context, read checkpoints.ReadBacklogs, fence uint64, concurrency int,
 ) (map[string]outcome, error) {
-	backlogs, err := p.batches.ReadBacklogs(ctx, p.name, owners, true)
+	backlogs, err := p.batches.ReadBacklogs(ctx, read)
 	if err != nil {
 		return nil, err
 	}
@@ -85,8 +89,7 @@ func (p *entityPager) applyPage(
 		case b.Checkpoint.Through >= b.Head.Position:
 			outcomes[b.Head.Owner] = applied
 		case b.Head.Mode != durable.EventHistory:
-			passed := proof.Checkpoint{Through: b.Head.Position}
-			changes = append(changes, checkpoints.Change{Owner: b.Head.Owner, From: b.Checkpoint.Through, Checkpoint: passed})
+			changes = append(changes, b.ChangeTo(proof.Checkpoint{Through: b.Head.Position}))
 		default:
 			short = append(short, b)
 		}
@@ -133,7 +136,7 @@ func (p *entityPager) computeAll(ctx context.Context, backlogs []*checkpoints.Ba
 
 // compute starts a computation, which reports to ended.
 func (p *entityPager) compute(ctx context.Context, b *checkpoints.Backlog, ended chan<- struct{}) *computation {
-	c := &computation{done: make(chan struct{}), change: checkpoints.Change{Owner: b.Head.Owner, From: b.Checkpoint.Through}}
+	c := &computation{done: make(chan struct{}), change: b.ChangeTo(proof.Checkpoint{})}
 	go func() {
 		defer func() {
 			close(c.done)

@@ -34,20 +34,19 @@ func (p txPage) cloneNews() []News {
 
 // A pageQueue cuts backlogs into pages, in their order, and reads their records ahead.
 type pageQueue struct {
-	projection string
-	unread     []string           // all owners, until their backlogs were read
-	outcomes   map[string]outcome // of the owners that were read
+	unread   checkpoints.ReadBacklogs // has all owners, until their backlogs were read
+	outcomes map[string]outcome       // of the owners that were read
 
 	backlogs  []*checkpoints.Backlog // each has something to save
 	requested int                    // so many of the first backlogs were part of a read of records
 	inPage    int                    // so many of the first backlogs are in the page that was cut last
 }
 
-func newPageQueue(projection string, owners ...string) *pageQueue {
-	return &pageQueue{projection: projection, unread: owners, outcomes: map[string]outcome{}}
+func newPageQueue(read checkpoints.ReadBacklogs) *pageQueue {
+	return &pageQueue{unread: read, outcomes: make(map[string]outcome, len(read.Owners))}
 }
 
-func (q *pageQueue) isEmpty() bool { return len(q.unread) == 0 && len(q.backlogs) == 0 }
+func (q *pageQueue) isEmpty() bool { return len(q.unread.Owners) == 0 && len(q.backlogs) == 0 }
 
 // cutPage returns a page of the first backlogs, with at most maxItems items. Only its last owner can have more records
 // than the page has. After [pageQueue.readAhead], the page is empty only if the queue is.
@@ -76,7 +75,7 @@ func (q *pageQueue) cutPage(maxItems int) txPage {
 
 // add adds an owner with its first records.
 func (p *txPage) add(b *checkpoints.Backlog, records int) {
-	change := checkpoints.Change{Owner: b.Head.Owner, From: b.Checkpoint.Through, WasErased: b.Head.Erased}
+	change := b.ChangeTo(proof.Checkpoint{})
 	switch {
 	case b.Head.Erased:
 		change.Checkpoint = erasedCheckpoint(b.Head, erasedVersionOfTx)
@@ -97,6 +96,7 @@ func (q *pageQueue) advance(page txPage) {
 	for _, change := range page.changes {
 		b := q.backlogs[0]
 		b.Checkpoint = change.Checkpoint
+		b.IsNew = false
 		if b.CountRecords() > 0 {
 			for len(b.Records) > 0 && b.Records[0].Position <= b.Checkpoint.Through {
 				b.Records = b.Records[1:]
@@ -107,6 +107,14 @@ func (q *pageQueue) advance(page txPage) {
 	}
 }
 
+// doubtNewOwners has the save look for all checkpoints, if the page that was cut last is cut again because its
+// transaction is repeated: see [checkpoints.Change].IsNew.
+func (q *pageQueue) doubtNewOwners() {
+	for _, b := range q.backlogs[:q.inPage] {
+		b.IsNew = false
+	}
+}
+
 // giveUpPage leaves the owners of a failed page to deliveries. If the failure came before a page was cut, the store is
 // at fault or the first owner can't be read. Then it gives up only that owner, or all if no backlog was read.
 func (q *pageQueue) giveUpPage() {
@@ -114,7 +122,7 @@ func (q *pageQueue) giveUpPage() {
 		q.removeFirst(needsDelivery)
 	}
 	q.inPage = 0
-	q.unread = nil
+	q.unread.Owners = nil
 }
 
 func (q *pageQueue) removeFirst(result outcome) {
@@ -126,14 +134,14 @@ func (q *pageQueue) removeFirst(result outcome) {
 
 // readBacklogs reads the unread owners, and queues those that have something to save.
 func (q *pageQueue) readBacklogs(ctx context.Context, reader checkpoints.Store) error {
-	if len(q.unread) == 0 {
+	if len(q.unread.Owners) == 0 {
 		return nil
 	}
-	backlogs, err := reader.ReadBacklogs(ctx, q.projection, q.unread, false)
+	backlogs, err := reader.ReadBacklogs(ctx, q.unread)
 	if err != nil {
 		return err
 	}
-	q.unread = nil
+	q.unread.Owners = nil
 	for _, b := range backlogs {
 		if hasReached(b.Checkpoint, b.Head, erasedVersionOfTx) {
 			q.outcomes[b.Head.Owner] = applied

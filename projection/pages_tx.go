@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/checkpoints"
 	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/feedheads"
 	"github.com/countersign/countersign/internal/meta"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
@@ -96,8 +97,10 @@ func (p *txPager) maxOwners() int {
 func (*txPager) stop() {}
 
 // applyOwners implements [pager].
-func (p *txPager) applyOwners(ctx context.Context, owners []string, fence uint64, _ int) map[string]outcome {
-	queue := newPageQueue(p.name, owners...)
+func (p *txPager) applyOwners(
+	ctx context.Context, owners []string, heads feedheads.Heads, fence uint64, _ int,
+) map[string]outcome {
+	queue := newPageQueue(checkpoints.ReadBacklogs{Projection: p.name, Owners: owners, Heads: heads})
 	attempt := func(ctx context.Context) error {
 		if p.batches != nil { // read before the transaction, which holds up all other writes on SQLite
 			if err := queue.readAhead(ctx, p.batches); err != nil || queue.isEmpty() {
@@ -148,7 +151,8 @@ func (p *txPager) try(ctx context.Context, step func(ctx context.Context) error)
 // deliver follows one owner to its head, in pages of its own. A large page is only an attempt here too, because its
 // size may be the cause of a failure. The next page is then a small one, which either makes progress or is blamed.
 func (p *txPager) deliver(ctx context.Context, owner string, fence uint64) error {
-	queue := newPageQueue(p.name, owner)
+	read := checkpoints.ReadBacklogs{Projection: p.name, Owners: []string{owner}}
+	queue := newPageQueue(read)
 	storeOf := func(tx Tx) checkpoints.Store { return singleCalls{tx} } // batches leave out unusual owners
 	for !queue.isEmpty() {
 		items, err := p.commitNext(ctx, queue, fence, storeOf, p.timeout)
@@ -158,7 +162,7 @@ func (p *txPager) deliver(ctx context.Context, owner string, fence uint64) error
 		if items <= runner.SmallPageItems || ctx.Err() != nil {
 			return err
 		}
-		queue = newPageQueue(p.name, owner) // reads the checkpoint again, since the outcome may be unknown
+		queue = newPageQueue(read) // reads the checkpoint again, since the outcome may be unknown
 	}
 	return nil
 }
@@ -178,6 +182,7 @@ func (p *txPager) commitNext(
 		if err := queue.readAhead(ctx, store); err != nil {
 			return err
 		}
+		queue.doubtNewOwners()
 		page = queue.cutPage(p.sizer.Limit())
 		began := time.Now()
 		defer func() { took = time.Since(began) }()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/checkpoints"
 )
 
 // recordsAtOnce is how many records are read and applied together.
@@ -20,7 +21,9 @@ type ownerProgress struct {
 // gets the public calls. The checkpoint can lack its entries unless withEntries is set.
 func readOwner(ctx context.Context, s Store, req ReadProgress, withEntries bool) (ownerProgress, error) {
 	if batches := batchesOf(s); batches != nil {
-		backlogs, err := batches.ReadBacklogs(ctx, req.Projection, []string{req.Owner}, withEntries)
+		backlogs, err := batches.ReadBacklogs(ctx, checkpoints.ReadBacklogs{
+			Projection: req.Projection, Owners: []string{req.Owner}, WithEntries: withEntries,
+		})
 		if err != nil {
 			return ownerProgress{}, err
 		}

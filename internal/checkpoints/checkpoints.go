@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/internal/feedheads"
 )
 
 // MaxUnpagedBytes is the size of the entries above which the store splits a checkpoint over several rows.
@@ -14,10 +15,20 @@ const MaxUnpagedBytes = 16 << 10
 
 // A Backlog is what a projection has not applied of one owner.
 type Backlog struct {
-	Head       durable.Head
+	Head       durable.Head // only Owner, Mode, Position and Erased are sure to be set
 	Checkpoint proof.Checkpoint
 	Records    []durable.Record // those after the checkpoint that were read so far; never beyond the head
 	OwnerKey   int64            // the engine's key of the owner's rows
+	IsNew      bool             // the projection is known to have no checkpoint of the owner
+	FeedTail   uint64           // [feedheads.Heads].Tail if the head is from the feed, or else 0
+}
+
+// ChangeTo returns the change that replaces the backlog's checkpoint.
+func (b *Backlog) ChangeTo(next proof.Checkpoint) Change {
+	return Change{
+		Owner: b.Head.Owner, From: b.Checkpoint.Through, WasErased: b.Head.Erased,
+		IsNew: b.IsNew, FeedTail: b.FeedTail, Checkpoint: next,
+	}
 }
 
 // CountRecords returns the number of records between the checkpoint and the head.
@@ -34,17 +45,31 @@ type Change struct {
 	From       uint64 // Through of the checkpoint that was read
 	WasErased  bool   // as the head said that was read with it
 	Checkpoint proof.Checkpoint
+
+	// IsNew lets the store insert the checkpoint without a look-up. If there is one after all, the transaction fails on
+	// its key, and a backend may run it again. Clear IsNew for that run, so that it ends with a conflict.
+	IsNew bool
+
+	FeedTail uint64 // as in [Backlog]
+}
+
+// ReadBacklogs is the request of [Store.ReadBacklogs].
+type ReadBacklogs struct {
+	Projection  string
+	Owners      []string
+	Heads       feedheads.Heads // the store reads the owners unless all are here
+	WithEntries bool
 }
 
 // Store reads and saves the progress of many owners.
 type Store interface {
 	// ReadBacklogs returns the backlogs in the order of owners. It can leave out unusual owners, such as those whose
-	// checkpoint is split, and the entries of the checkpoints unless withEntries is set. The backlogs have no records,
+	// checkpoint is split, and the entries of the checkpoints unless WithEntries is set. The backlogs have no records,
 	// except that a call for one owner can bring the only record that this owner's checkpoint lacks.
-	ReadBacklogs(ctx context.Context, projection string, owners []string, withEntries bool) ([]*Backlog, error)
+	ReadBacklogs(ctx context.Context, req ReadBacklogs) ([]*Backlog, error)
 
 	// ReadRecords gives each backlog its next records, up to limit. The backlogs must lack records and have none yet.
-	// The read ends at about [durable.MaxPageBytes] in all, so any of several backlogs can get fewer, or none.
+	// The read ends at one or two times [durable.MaxPageBytes], so any of several backlogs can get fewer, or none.
 	ReadRecords(ctx context.Context, backlogs []*Backlog, limit int) error
 
 	// SaveCheckpoints saves checkpoints of at most [MaxUnpagedBytes]. It fails if the fence is not the projection's

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sort"
 	"strings"
 
 	"github.com/countersign/countersign/store/driver"
@@ -15,14 +16,15 @@ import (
 // A find is one query: for all rows that are looked up by one field, or for ranges that have
 // a limit.
 type find struct {
-	collection *mongo.Collection
-	field      string
-	spans      []span
-	single     map[string][]lookUp // by place
-	limit      int
-	order      int
-	busy       map[string]bool // the _ids that reads with Skip leave out
-	only       []string        // if it is not nil, the range has just these places: see tickets.go
+	collection  *mongo.Collection
+	field       string
+	spans       []span
+	single      map[string][]lookUp // by place
+	limit       int
+	order       int
+	busy        map[string]bool // the _ids that reads with Skip leave out
+	only        []string        // if it is not nil, the range has just these places: see tickets.go
+	isAscending bool            // the spans ascend, and don't overlap
 }
 
 // A lookUp is one of those of a read.
@@ -53,7 +55,13 @@ func (s *Store) plan(reads []*driver.Read) []*find {
 		by := way{s.collectionOf(r.Table), fieldOf(r.Query)}
 		if spans := ascendingSpans(n, r); spans != nil {
 			for window := range slices.Chunk(spans, widestWindow) {
-				finds = append(finds, &find{collection: by.collection, field: by.field, spans: window, order: 1})
+				f := &find{collection: by.collection, field: by.field, spans: window, order: 1, isAscending: true}
+				if r.Single() { // the server takes a list of places faster than as many ranges
+					for _, one := range window {
+						f.only = append(f.only, one.low)
+					}
+				}
+				finds = append(finds, f)
 			}
 			continue
 		}
@@ -356,7 +364,12 @@ func (s *Store) fieldsOf(f *find, reads []*driver.Read) bson.D {
 func (s *Store) distribute(f *find, document bson.Raw, reads []*driver.Read, rows [][]found) (size int, _ error) {
 	at, _ := document.Lookup(f.field).StringValueOK()
 	of := f.single[at]
-	for _, s := range f.spans {
+	spans := f.spans
+	if f.isAscending {
+		first := sort.Search(len(spans), func(i int) bool { return at < spans[i].high })
+		spans = spans[first:min(first+1, len(spans))]
+	}
+	for _, s := range spans {
 		if at >= s.low && at < s.high {
 			of = append(of[:len(of):len(of)], s.lookUp)
 		}

@@ -277,6 +277,9 @@ var excusedDamages = []string{
 	// These fields of requests are hints, which a store may ignore.
 	`\.(LoadOwner\.Unconfirmed|ReadEvents\.SkipsUnlisted|ObserveOccurrences\.BeforeSnapshot) `,
 
+	// A store may leave out the heads, and a projection then reads its owners.
+	`\.ReadEvents\.(WithHeads|Heads)\b`,
+
 	// It only saves reads. A store may return all receipts.
 	`\.OnlyCurrentRound `,
 

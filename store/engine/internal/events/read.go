@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/feedheads"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -23,10 +24,11 @@ func (e *Events) ReadEvents(ctx context.Context, req eventlog.ReadEvents) (event
 	req.Limit = cmp.Or(req.Limit, eventlog.DefaultPageLimit)
 	var row schema.SequenceRow
 	var found []eventlog.Recorded
+	var heads feedheads.Heads
 	var err error
 	through := uint64(math.MaxUint64)
 	if req.Sequence == Feed {
-		row, found, err = e.readMoves(ctx, req)
+		row, found, heads, err = e.readMoves(ctx, req)
 	} else {
 		row, err = e.view(ctx, req.Sequence, func(r driver.Reader, key int64) (err error) {
 			found, through, err = findEvents(ctx, r, key, req.Filter, req.From, req.Limit+1)
@@ -52,6 +54,7 @@ func (e *Events) ReadEvents(ctx context.Context, req eventlog.ReadEvents) (event
 		return eventlog.Page{}, err
 	}
 	page.Tail = row.Next
+	page.Heads = heads
 	page.Incarnation = row.Tail().Incarnation
 	if page.End && through < end {
 		page.Next = through

@@ -6,9 +6,8 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/internal/checkpoints"
-	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -17,13 +16,17 @@ import (
 
 var (
 	checkpointHead = table.With(checkpointOf, table.Show("projection owner_id through version"))
-	ownerClosing   = table.With(schema.OwnerByID, table.Show("owner_id closed"))
+	positionOf     = table.With(checkpointOf, table.Show("owner_id through version"))
 	recordsAfter   = table.NewQuery(schema.HistoryTable, "owner_key", "position", table.Confirmed,
 		table.Show(recordColumns), table.MaxBytes(durable.MaxPageBytes))
-	recordAt = table.NewQuery(schema.HistoryTable, "owner_key position", "", table.Confirmed, table.Show(recordColumns))
+	recordAt  = table.NewQuery(schema.HistoryTable, "owner_key position", "", table.Confirmed, table.Show(recordColumns))
+	recordsAt = table.With(recordAt, table.Confirmed, table.MaxBytes(durable.MaxPageBytes))
 )
 
 const recordColumns = "owner_key position schema_version codec_version bytes"
+
+// fewOwners is up to how many owners are read by their ids, which costs less than the reads that could spare that.
+const fewOwners = 16
 
 // batches implements [checkpoints.Store], for checkpoints without pages.
 type batches struct{ *Projections }
@@ -35,11 +38,13 @@ func Batches(p *Projections) checkpoints.Store { return batches{p} }
 //
 // When commands come one by one, a projection usually lacks one record of one owner. The row cache says where that
 // record probably is, so the same round trip reads it. The rows of that read decide whether the guess was right.
-func (b batches) ReadBacklogs(
-	ctx context.Context, name string, ids []string, withEntries bool,
-) ([]*checkpoints.Backlog, error) {
+func (b batches) ReadBacklogs(ctx context.Context, req checkpoints.ReadBacklogs) ([]*checkpoints.Backlog, error) {
 	if err := b.check(ctx, nil); err != nil {
 		return nil, err
+	}
+	name, ids := req.Projection, req.Owners
+	if len(ids) > fewOwners && req.Heads.HasAll(ids) {
+		return b.readListed(ctx, req)
 	}
 	newest := table.Find(recordAt)
 	if len(ids) == 1 { // many owners share the round trip of ReadRecords
@@ -48,7 +53,7 @@ func (b batches) ReadBacklogs(
 		}
 	}
 	queries := checkpointQueries{paged: schema.PagedOf, whole: checkpointHead, owner: schema.OwnerByID}
-	if withEntries { // the row of a checkpoint with pages can have megabytes, so find those first
+	if req.WithEntries { // the row of a checkpoint with pages can have megabytes, so find those first
 		stored, err := checkpointQueries{paged: schema.PagedOf}.readMany(ctx, b.db, name, ids)
 		if err != nil {
 			return nil, err
@@ -78,6 +83,55 @@ func (b batches) ReadBacklogs(
 	return backlogs, nil
 }
 
+// readListed is [batches.ReadBacklogs] for owners whose heads the feed has handed on. It makes one look-up for each,
+// and one more if the projection has ever split a checkpoint.
+//
+// Its reads need not be of one state. Only a runner with the current fence can split a checkpoint, and that runner
+// delivers no owner of a page. A head can be older than its checkpoint, which leaves nothing to apply.
+func (b batches) readListed(ctx context.Context, req checkpoints.ReadBacklogs) ([]*checkpoints.Backlog, error) {
+	var reads []*driver.Read
+	observer := findIf(&reads, schema.ObserverByName, observerOf(req.Projection))
+	var whole *table.Read[schema.CheckpointRow]
+	if !req.WithEntries {
+		whole = findCheckpoints(&reads, positionOf, req.Projection, req.Owners)
+	}
+	if err := b.db.Read(ctx, reads...); err != nil {
+		return nil, err
+	}
+	ids := req.Owners
+	if firstRow(observer).PagedNext > 0 {
+		stored, err := checkpointQueries{paged: schema.PagedOf}.readMany(ctx, b.db, req.Projection, ids)
+		if err != nil {
+			return nil, err
+		}
+		ids = slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return stored[id].paged.Projection != "" })
+	}
+	if req.WithEntries { // only now, because the row of a split checkpoint can have megabytes
+		reads = nil
+		whole = findCheckpoints(&reads, checkpointOf, req.Projection, ids)
+		if err := b.db.Read(ctx, reads...); err != nil {
+			return nil, err
+		}
+	}
+	saved := make(map[string]proof.Checkpoint, whole.Found.Len())
+	for row := range whole.Each {
+		saved[row.Owner] = checkpointIn(row)
+	}
+	backlogs := make([]*checkpoints.Backlog, len(ids))
+	for i, id := range ids {
+		listed := req.Heads.ByOwner[id]
+		head := durable.Head{Owner: id, Mode: durable.Snapshot, Position: listed.Position, Erased: listed.IsErased}
+		if listed.HasHistory {
+			head.Mode = durable.EventHistory
+		}
+		checkpoint, isSaved := saved[id]
+		backlogs[i] = &checkpoints.Backlog{
+			Head: head, Checkpoint: checkpoint, OwnerKey: listed.Key, IsNew: !isSaved, FeedTail: req.Heads.Tail,
+		}
+	}
+	return backlogs, nil
+}
+
 // ReadRecords implements [checkpoints.Store].
 func (b batches) ReadRecords(ctx context.Context, backlogs []*checkpoints.Backlog, limit int) error {
 	if err := b.check(ctx, nil); err != nil || len(backlogs) == 0 {
@@ -86,73 +140,36 @@ func (b batches) ReadRecords(ctx context.Context, backlogs []*checkpoints.Backlo
 	// MongoDB needs the fewest queries for many ranges if they ascend and have no limit of rows.
 	backlogs = slices.Clone(backlogs)
 	slices.SortFunc(backlogs, func(x, y *checkpoints.Backlog) int { return cmp.Compare(x.OwnerKey, y.OwnerKey) })
-	history := table.Find(recordsAfter)
+	singles := table.Find(recordsAt) // a look-up by the whole key costs less than a range
+	ranges := table.Find(recordsAfter)
 	byKey := make(map[int64]*checkpoints.Backlog, len(backlogs))
 	for _, backlog := range backlogs {
 		byKey[backlog.OwnerKey] = backlog
-		history.Add(schema.RecordRow{Owner: backlog.OwnerKey, Record: durable.Record{Position: backlog.Checkpoint.Through}})
+		if backlog.CountRecords() == 1 && len(backlogs) > fewOwners {
+			singles.Add(schema.RecordRow{Owner: backlog.OwnerKey, Record: durable.Record{Position: backlog.Head.Position}})
+			continue
+		}
+		ranges.Add(schema.RecordRow{Owner: backlog.OwnerKey, Record: durable.Record{Position: backlog.Checkpoint.Through}})
 		if backlog.CountRecords() > uint64(limit) {
-			history.Limit = limit
+			ranges.Limit = limit
 		}
 	}
-	if err := b.db.Read(ctx, &history.Read); err != nil {
+	if err := b.db.Read(ctx, &singles.Read, &ranges.Read); err != nil {
 		return err
 	}
-	for row := range history.Each {
-		backlog := byKey[row.Owner]
-		next := backlog.Checkpoint.Through + uint64(len(backlog.Records)) + 1 // an erasure under way leaves gaps
-		if row.Position == next && next <= backlog.Head.Position {
-			backlog.Records = append(backlog.Records, row.Record)
+	for _, history := range []*table.Read[schema.RecordRow]{singles, ranges} {
+		for _, row := range history.Rows() {
+			backlog := byKey[row.Owner]
+			next := backlog.Checkpoint.Through + uint64(len(backlog.Records)) + 1 // an erasure under way leaves gaps
+			if row.Position == next && next <= backlog.Head.Position {
+				backlog.Records = append(backlog.Records, row.Record)
+			}
 		}
 	}
 	return nil
 }
 
-// SaveCheckpoints implements [checkpoints.Store]. It saves all or none.
-//
-// It need not look for pages: the checkpoints had none when they were read, and whoever adds pages also moves the whole
-// checkpoint. It locks no owner, so that commands don't wait. An erasure can therefore commit right after the check.
-// That erasure lists its owner in the feed again, and the projection then forgets the owner.
-func (b batches) SaveCheckpoints(ctx context.Context, name string, fence uint64, changes []checkpoints.Change) error {
-	if err := b.check(ctx, nil); err != nil || len(changes) == 0 {
-		return err
-	}
-	ids := make([]string, len(changes))
-	for i, change := range changes {
-		ids[i] = change.Owner
-	}
-	queries := checkpointQueries{observer: schema.ObserverByName, whole: lockCheckpointHead, owner: ownerClosing}
-	return b.change(ctx, name, func(ctx context.Context, tx driver.Tx) error {
-		stored, err := queries.readMany(ctx, tx, name, ids)
-		if err != nil {
-			return err
-		}
-		now, err := tx.Now(ctx)
-		if err != nil {
-			return err
-		}
-		insert := table.Insert(schema.CheckpointTable)
-		put := table.Put(schema.CheckpointTable)
-		for _, change := range changes {
-			c := stored[change.Owner]
-			if err := c.checkFence(fence); err != nil {
-				return err
-			}
-			isErased := c.owner.Closed == schema.OwnerErased
-			if c.through() != change.From || isErased != change.WasErased {
-				return c.conflict(change.From)
-			}
-			if c.whole.Projection == "" { // a missing row is not locked, so a rival's insert must fail this one
-				insert.Add(c.newRow(change.Checkpoint, now))
-			} else {
-				put.Add(c.newRow(change.Checkpoint, now))
-			}
-		}
-		return tx.Write(ctx, insert.Write, put.Write)
-	})
-}
-
-// readMany is [checkpointQueries.read] for many owners, with the same order of locks. It reads no pages.
+// readMany is [checkpointQueries.read] for many owners, without the observer and the pages.
 // The same round trip carries out the further reads.
 func (q checkpointQueries) readMany(
 	ctx context.Context, r driver.Reader, name string, ids []string, further ...*driver.Read,
@@ -161,21 +178,17 @@ func (q checkpointQueries) readMany(
 		return nil, nil
 	}
 	var reads []*driver.Read
-	observer := findIf(&reads, q.observer, schema.ObserverRow{State: eventlog.ObserverState{Key: projection.Key(name)}})
 	paged := findEach(&reads, q.paged, ids, func(id string) schema.PagedRow {
 		return schema.PagedRow{Projection: name, Owner: id}
 	})
-	whole := findEach(&reads, q.whole, ids, func(id string) schema.CheckpointRow {
-		return schema.CheckpointRow{Projection: name, Owner: id}
-	})
-	owners := findEach(&reads, q.owner, ids, func(id string) schema.OwnerRow { return schema.OwnerRow{ID: id} })
+	whole := findCheckpoints(&reads, q.whole, name, ids)
+	owners := findOwners(&reads, q.owner, ids)
 	if err := r.Read(ctx, append(reads, further...)...); err != nil {
 		return nil, err
 	}
-	observerRow := firstRow(observer)
 	stored := make(map[string]*storedCheckpoint, len(ids))
 	for _, id := range ids {
-		stored[id] = &storedCheckpoint{projection: name, ownerID: id, observer: observerRow}
+		stored[id] = &storedCheckpoint{projection: name, ownerID: id}
 	}
 	for _, row := range allRows(paged) {
 		stored[row.Owner].paged = row
@@ -200,6 +213,18 @@ func findEach[R any](reads *[]*driver.Read, q *table.Query[R], ids []string, loo
 	}
 	*reads = append(*reads, &read.Read)
 	return read
+}
+
+func findCheckpoints(
+	reads *[]*driver.Read, q *table.Query[schema.CheckpointRow], name string, ids []string,
+) *table.Read[schema.CheckpointRow] {
+	return findEach(reads, q, ids, func(id string) schema.CheckpointRow {
+		return schema.CheckpointRow{Projection: name, Owner: id}
+	})
+}
+
+func findOwners(reads *[]*driver.Read, q *table.Query[schema.OwnerRow], ids []string) *table.Read[schema.OwnerRow] {
+	return findEach(reads, q, ids, func(id string) schema.OwnerRow { return schema.OwnerRow{ID: id} })
 }
 
 func allRows[R any](read *table.Read[R]) []R {

@@ -53,7 +53,7 @@ type storedCheckpoint struct {
 // read reads the rows in one call. All transactions lock them in this order.
 func (q checkpointQueries) read(ctx context.Context, r driver.Reader, name, owner string) (*storedCheckpoint, error) {
 	var reads []*driver.Read
-	observer := findIf(&reads, q.observer, schema.ObserverRow{State: eventlog.ObserverState{Key: projection.Key(name)}})
+	observer := findIf(&reads, q.observer, observerOf(name))
 	paged := findIf(&reads, q.paged, schema.PagedRow{Projection: name, Owner: owner})
 	whole := findIf(&reads, q.whole, schema.CheckpointRow{Projection: name, Owner: owner})
 	pages := findIf(&reads, q.pages, schema.PageRow{Projection: name, Owner: owner})
@@ -64,6 +64,11 @@ func (q checkpointQueries) read(ctx context.Context, r driver.Reader, name, owne
 	c := &storedCheckpoint{projection: name, ownerID: owner, observer: firstRow(observer), paged: firstRow(paged), whole: firstRow(whole), owner: firstRow(head)}
 	c.pages = allRows(pages)
 	return c, nil
+}
+
+// observerOf returns the look-up of a projection's observer.
+func observerOf(name string) schema.ObserverRow {
+	return schema.ObserverRow{State: eventlog.ObserverState{Key: projection.Key(name)}}
 }
 
 // findIf adds a read to the list and returns it, unless the query is nil.
@@ -109,7 +114,11 @@ func (c *storedCheckpoint) newest() proof.Checkpoint {
 	case c.whole.Projection == "":
 		return proof.Checkpoint{}
 	}
-	return proof.Checkpoint{Through: c.whole.Through, ProjectionVersion: c.whole.Version, Entries: schema.DecodeEntries(c.whole.Entries)}
+	return checkpointIn(c.whole)
+}
+
+func checkpointIn(row schema.CheckpointRow) proof.Checkpoint {
+	return proof.Checkpoint{Through: row.Through, ProjectionVersion: row.Version, Entries: schema.DecodeEntries(row.Entries)}
 }
 
 // joinPages returns the paged checkpoint with the entries of these pages.
