@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/logging"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -24,6 +25,8 @@ type Service struct {
 
 	// Monitor reads what waits in the store. [Service.Alerts] uses it, and your metrics can share its reads.
 	Monitor *observe.Monitor
+
+	settler
 
 	db        store.Backend
 	options   Options
@@ -48,7 +51,7 @@ type Service struct {
 // The service does not close the store. Close it after Run has returned.
 func New(db store.Backend, o Options) *Service {
 	o = o.withDefaults()
-	return &Service{
+	s := &Service{
 		Worker:  occurrence.NewWorker(db, o.Scope, o.Worker),
 		Monitor: observe.New(db, observe.Options{}),
 		db:      db,
@@ -56,6 +59,8 @@ func New(db store.Backend, o Options) *Service {
 		health:  health{db: db},
 		failure: firstError{occurred: make(chan struct{})},
 	}
+	s.settler = runner.NewSettler(s.runDue)
+	return s
 }
 
 // Add adds a function that runs beside the worker, such as a consumer of a broker, a projection or an observer. It does not run in

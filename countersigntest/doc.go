@@ -5,7 +5,8 @@
 //
 //   - [Memory] returns a [Database] for one test. So does New in the packages sqlitetest, postgrestest and mongotest.
 //   - [Jobs], [Outbox] and [Answer] check what your code has committed.
-//   - [Work] runs the jobs that are due, and [Database.Advance] moves the clock.
+//   - [Settle] runs a service's jobs, flows and outbox until nothing is due, and [Database.Advance] moves the clock.
+//   - [Work] runs the due jobs of one worker, and reports how each has ended.
 //   - [Database.RunFlows] takes flows through their sleeps and retries, and [CrashFlows] crashes them at each step.
 //   - [Database.FailCommits] makes the next commits fail.
 //
@@ -18,7 +19,7 @@
 //
 //	invoice := countersigntest.Jobs[Invoice](t, db, "send-invoice", 1)[0] // there is exactly one
 //	countersigntest.Outbox[Refund](t, db, "refunded", 0)                  // there is none
-//	handled := countersigntest.Work(t, worker)                            // your *occurrence.Worker
+//	countersigntest.Settle(t, service)                                    // your *app.Service
 //
 // The guide is docs/guides/testing.md. Each database has a package of its own, so that your tests depend only on the one
 // that you use.

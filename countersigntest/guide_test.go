@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/occurrence"
@@ -89,6 +90,30 @@ func TestInvoiceIsRetried(t *testing.T) {
 	require.Len(t, countersigntest.Work(t, worker).Failed, 1)
 	test.Advance(time.Hour) // the retry is due
 	require.Len(t, countersigntest.Work(t, worker).Done, 1)
+}
+
+func TestSaleIsInvoicedAndPublished(t *testing.T) {
+	test := sqlitetest.New(t)
+	db := test.Open()
+	createStock(t, db)
+	mailer := &busyMailer{}
+
+	published := make(chan string, 10)
+	broker := relay.PublisherFunc(func(_ context.Context, p relay.Publication) error {
+		published <- p.Effect.Kind
+		return nil
+	})
+	service := app.New(db, app.Options{Publisher: broker}) // or the function that builds your service
+	SendInvoice.Handle(service.Worker, mailer.sendInvoice) // a fake that fails the first time
+
+	_, err := buyBook(t.Context(), db, "message-1")
+	require.NoError(t, err)
+	countersigntest.Settle(t, service)
+	require.Len(t, published, 1)
+
+	test.Advance(time.Hour) // the retry is due
+	countersigntest.Settle(t, service)
+	require.Equal(t, occurrence.Completed, countersigntest.Jobs[Invoice](t, db, "send-invoice", 1)[0].State)
 }
 
 func TestBuyBookAfterCrash(t *testing.T) {

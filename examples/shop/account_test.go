@@ -13,7 +13,6 @@ import (
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
-	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -58,12 +57,8 @@ func TestDeletedAccountEndsItsSubscriptionAndItsWorkBeforeTheErasure(t *testing.
 	s.checkSold(t, 3)
 	require.Equal(t, 2, recordsOf("ann").UnsentMessages, "the erasure waits for them")
 
-	ctx, stop := context.WithCancel(t.Context())
-	stopped := make(chan error, 1)
-	go func() { stopped <- relay.New(s.db, relay.PublisherFunc(logMessage), relay.Options{}).Run(ctx) }()
-	require.Eventually(t, func() bool { return recordsOf("ann").UnsentMessages+recordsOf("bob").UnsentMessages == 0 }, time.Minute, 10*time.Millisecond)
-	stop()
-	<-stopped
+	countersigntest.Settle(t, s.service)
+	require.Zero(t, recordsOf("ann").UnsentMessages+recordsOf("bob").UnsentMessages)
 	before := recordsOf("bob")
 	workAnHourLater()
 	assert.Equal(t, ops.DataSubjectRecords{Jobs: 1}, recordsOf("ann"), "only the finished job that has erased the rest")

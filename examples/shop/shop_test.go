@@ -19,6 +19,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -36,7 +37,7 @@ func bank(folder string) chargeFunc {
 }
 
 func open(t *testing.T, db *sqlite.Store, charge chargeFunc) *shop {
-	s, err := newShop(t.Context(), db, charge, logUnsubscribe, app.Options{})
+	s, err := newShop(t.Context(), db, charge, logUnsubscribe, app.Options{Publisher: relay.PublisherFunc(logMessage)})
 	require.NoError(t, err)
 	return s
 }

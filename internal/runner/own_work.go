@@ -31,19 +31,19 @@ const maxOwnNames = 100_000
 type OwnWork struct {
 	mu    sync.Mutex
 	names map[uint64]struct{} // hashes, because a cause can be long
-	kinds map[workKind]struct{}
+	kinds map[TaskKind]struct{}
 }
 
-// A workKind is a kind of jobs or of outbox messages.
-type workKind struct {
-	name      string
-	isMessage bool
+// A TaskKind is a kind of jobs or of outbox messages.
+type TaskKind struct {
+	Name      string
+	IsMessage bool
 }
 
 // A workName is what an [OwnWork] remembers: either a cause, or a kind and an id.
 type workName struct {
 	cause countersign.Subject
-	kind  workKind
+	kind  TaskKind
 	owner string // of a message, whose id is unique only for that owner
 	id    string
 }
@@ -67,13 +67,13 @@ func OwnWorkOf(ctx context.Context) *OwnWork {
 // NoteJob remembers a job that is about to be recorded. id is its idempotency id. It does nothing if w is nil.
 func (w *OwnWork) NoteJob(cause countersign.Subject, kind, id string) {
 	if w != nil && !isJobOrEffect(cause) {
-		w.add(workKind{name: kind}, nameOfJob(cause, kind, id))
+		w.add(TaskKind{Name: kind}, nameOfJob(cause, kind, id))
 	}
 }
 
 // HasJob reports whether a job's cause is another job or a publication, or whether the job was noted.
 func (w *OwnWork) HasJob(cause countersign.Subject, kind, id string) bool {
-	return isJobOrEffect(cause) || w.has(workKind{name: kind}, nameOfJob(cause, kind, id))
+	return isJobOrEffect(cause) || w.has(TaskKind{Name: kind}, nameOfJob(cause, kind, id))
 }
 
 // NoteMessage remembers an outbox message or an owner's effect that is about to be stored. It does nothing if w is nil.
@@ -99,20 +99,20 @@ func nameOfJob(cause countersign.Subject, kind, id string) workName {
 	if cause != "" {
 		return workName{cause: cause}
 	}
-	return workName{kind: workKind{name: kind}, id: id}
+	return workName{kind: TaskKind{Name: kind}, id: id}
 }
 
 func nameOfMessage(kind, owner, id string) workName {
-	return workName{kind: workKind{name: kind, isMessage: true}, owner: owner, id: id}
+	return workName{kind: TaskKind{Name: kind, IsMessage: true}, owner: owner, id: id}
 }
 
-func (w *OwnWork) add(kind workKind, name workName) {
+func (w *OwnWork) add(kind TaskKind, name workName) {
 	hash := maphash.Comparable(workSeed, name)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.names == nil {
 		w.names = map[uint64]struct{}{}
-		w.kinds = map[workKind]struct{}{}
+		w.kinds = map[TaskKind]struct{}{}
 	}
 	if len(w.names) < maxOwnNames {
 		w.names[hash] = struct{}{}
@@ -121,7 +121,7 @@ func (w *OwnWork) add(kind workKind, name workName) {
 	}
 }
 
-func (w *OwnWork) has(kind workKind, name workName) bool {
+func (w *OwnWork) has(kind TaskKind, name workName) bool {
 	hash := maphash.Comparable(workSeed, name)
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -3,6 +3,7 @@ export { ConflictError, CountersignError, FlowError, RefusedError, RetryableErro
 export type { Around, Handler, Job, JobOptions, Limit, RateLimit } from "./job.js";
 export { Discard, Never, NotYet, Snooze, Throttled, UNLIMITED } from "./job.js";
 export type { Logger } from "./log.js";
+export type { Meta } from "./meta.js";
 export { NewJob, PartlyRecordedError, type Recorded } from "./record.js";
 export { insertFlow, insertJob, type InsertOptions, type SqlConnection } from "./sql.js";
 export type { FlowState, JobState, JobStatus } from "./status.js";

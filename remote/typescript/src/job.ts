@@ -1,4 +1,5 @@
 import { check, milliseconds, name } from "./check.js";
+import type { Meta } from "./meta.js";
 
 /** One attempt at a job. */
 export interface Job<Payload = unknown> {
@@ -22,6 +23,11 @@ export interface Job<Payload = unknown> {
   readonly tenant: string;
   readonly orderKey: string;
   readonly limitKey: string;
+  /**
+   * The metadata that it was recorded with. Bytes that are not UTF-8 read as U+FFFD, but its follow-up jobs inherit them
+   * unchanged. It is optional only for the jobs that your tests write.
+   */
+  readonly meta?: Meta;
 }
 
 /**

@@ -1,6 +1,7 @@
 import { check, date, integer, milliseconds, name, text } from "./check.js";
 import { currentJob } from "./context.js";
 import { malformed } from "./errors.js";
+import { encodeMeta, type Meta, metaRule } from "./meta.js";
 
 /** The options of a new job or flow, whether you record it by a call or by SQL. */
 export interface NewJobOptions {
@@ -20,12 +21,18 @@ export interface NewJobOptions {
   limitKey?: string | undefined;
   /** Whom the job is about, for an erasure. In a handler, a job without a `uniqueKey` inherits that of its job, unless this is empty. */
   dataSubject?: string | undefined;
+  /**
+   * Ids that follow the work, such as a request id, with 256 bytes in all. One that does not fit is left out, with a
+   * process warning. In a handler, they are added to those of its job, and an empty value removes one. A job that drops
+   * its handler's data subject because of a `uniqueKey` inherits none.
+   */
+  meta?: Meta | undefined;
   tenant?: string | undefined;
   eventStore?: string | undefined;
 }
 
 const keyRules = { id: text, orderKey: text, uniqueKey: text, limitKey: text, dataSubject: text, tenant: text, eventStore: text };
-export const newJobRules = { ...keyRules, delayMs: milliseconds(0), runAt: date, priority: integer(-1_000_000, 1_000_000) };
+export const newJobRules = { ...keyRules, meta: metaRule, delayMs: milliseconds(0), runAt: date, priority: integer(-1_000_000, 1_000_000) };
 
 export function checkNewJob(kind: string, { delayMs, runAt }: NewJobOptions): void {
   check("the kind", kind, name);
@@ -36,6 +43,13 @@ export function checkNewJob(kind: string, { delayMs, runAt }: NewJobOptions): vo
 export function dataSubjectOf({ dataSubject, uniqueKey }: NewJobOptions): string {
   const inherited = uniqueKey ? "" : currentJob.getStore()?.dataSubject;
   return dataSubject ?? inherited ?? "";
+}
+
+/** The encoded metadata of a job that is recorded now. */
+export function metaOf({ meta, dataSubject, uniqueKey }: NewJobOptions): string {
+  const job = currentJob.getStore();
+  const dropsSubject = job?.dataSubject && uniqueKey && !dataSubject;
+  return encodeMeta(job && !dropsSubject ? job.meta : "", meta);
 }
 
 /** The kind of the job that starts a flow. */

@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { timestampFromDate } from "@bufbuild/protobuf/wkt";
 import { check, checkOptions, flag, milliseconds, object } from "./check.js";
 import { malformed, RefusedError, UnknownOutcomeError } from "./errors.js";
-import { checkNewJob, dataSubjectOf, type NewJobOptions, newJobRules } from "./new-job.js";
+import { checkNewJob, dataSubjectOf, metaOf, type NewJobOptions, newJobRules } from "./new-job.js";
 import { encodePayload } from "./payload.js";
 import { toDuration } from "./time.js";
 
@@ -87,6 +87,7 @@ export function encodeJob(kind: string, payload: unknown, options: RecordedJobOp
     idIsRandom: !id,
     payload: encodePayload(payload),
     dataSubject: dataSubjectOf(options),
+    meta: metaOf(options),
     ...(runAt ? { notBefore: timestampFromDate(runAt) } : { delay: toDuration(delayMs ?? 0) }),
     ...(maxDelayMs ? { maxDelay: toDuration(maxDelayMs) } : {}),
   };
@@ -130,10 +131,10 @@ function encodeItem(kind: string, item: unknown, shared: RecordedJobOptions, ind
 
 /**
  * A job's own time replaces that of the call, in whichever form either is given. An option that is `undefined` is not
- * given.
+ * given. A job's metadata adds to that of the call.
  */
 function merge(shared: RecordedJobOptions, own: RecordedJobOptions): RecordedJobOptions {
   const given = Object.fromEntries(Object.entries(own).filter(([, value]) => value !== undefined));
   const hasOwnTime = "delayMs" in given || "runAt" in given;
-  return { ...shared, ...(hasOwnTime && { delayMs: undefined, runAt: undefined }), ...given };
+  return { ...shared, ...(hasOwnTime && { delayMs: undefined, runAt: undefined }), ...given, meta: { ...shared.meta, ...own.meta } };
 }

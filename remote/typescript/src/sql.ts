@@ -1,7 +1,7 @@
 import { check, checkOptions, name, object } from "./check.js";
 import { currentOrigin } from "./context.js";
 import { malformed } from "./errors.js";
-import { checkNewJob, dataSubjectOf, kindOfFlow, type NewJobOptions, newJobRules } from "./new-job.js";
+import { checkNewJob, dataSubjectOf, kindOfFlow, metaOf, type NewJobOptions, newJobRules } from "./new-job.js";
 import { encodePayload } from "./payload.js";
 
 /** A `Client` or `PoolClient` of the package `pg`, or an adapter of another library's transaction, as in the README. */
@@ -38,6 +38,7 @@ export async function insertJob(connection: SqlConnection, kind: string, payload
     unique_key: options.uniqueKey,
     limit_key: options.limitKey,
     data_subject: dataSubjectOf(options),
+    meta: metaOf(options),
     tenant: options.tenant,
     event_store: options.eventStore,
     ...currentOrigin(),

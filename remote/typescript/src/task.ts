@@ -10,6 +10,7 @@ import { Discard, type Job, Never, NotYet, Snooze, Throttled } from "./job.js";
 import type { Kind } from "./kind.js";
 import { Lease } from "./lease.js";
 import { describeError, type Log } from "./log.js";
+import { decodeMeta } from "./meta.js";
 import { decodePayload } from "./payload.js";
 import type { Settings } from "./settings.js";
 import type { Settler } from "./settler.js";
@@ -196,8 +197,8 @@ export class Task {
   }
 
   readonly #log: Log = (level, message, fields) => {
-    const { id, trigger, idempotencyId, attempt } = this.job;
-    this.run.settings.log(level, message, { job: id, kind: trigger, idempotencyId, attempt, ...fields });
+    const { id, trigger, idempotencyId, attempt, meta } = this.job;
+    this.run.settings.log(level, message, { job: id, kind: trigger, idempotencyId, attempt, ...(meta && { meta: decodeMeta(meta) }), ...fields });
   };
 }
 
@@ -205,7 +206,7 @@ function toJob(claimed: Claimed): Job {
   const { id, globalId, idempotencyId, trigger, attempt, uncountedAttempts, attemptLimit, orderKey, limitKey } = claimed;
   const payload = decodePayload(claimed.payload);
   const tenant = claimed.scope?.namespace ?? "";
-  const job = { payload, id, globalId, idempotencyId, kind: trigger, attempt, tenant, orderKey, limitKey };
+  const job = { payload, id, globalId, idempotencyId, kind: trigger, attempt, tenant, orderKey, limitKey, meta: decodeMeta(claimed.meta) };
   if (attemptLimit === 0) return Object.defineProperty(job, "isLastAttempt", unknownLastAttempt);
   return Object.assign(job, { isLastAttempt: attempt - uncountedAttempts >= attemptLimit });
 }

@@ -299,6 +299,33 @@ describe("a worker", { concurrency: true }, () => {
     assert.deepEqual(inherited, { inherited: [true, true], shared: [false, true], unique: [false, false] });
   });
 
+  it("gives the metadata to a handler, to its jobs and to its log lines", async (t) => {
+    const [kind, next] = [newKind(), newKind()];
+    const seen = gate<unknown>();
+    const logged = gate<unknown>();
+    const log = (fields: Record<string, unknown>) => { logged.open(fields["meta"]); };
+    await client.store.registerTriggers({ triggers: [{ id: kind, schema: "true" }] });
+    await client.store.recordOccurrence({ trigger: kind, idempotencyId: "a", payload: "1", dataSubject: "ann", meta: "request=r+%26%FF&user=42" });
+    startWorker(t, { url, logger: { warn: log, error: log } }, kind, async (job) => {
+      await client.record(next, 1, { id: "inherited" });
+      await client.record(next, 1, { id: "changed", meta: { user: "", part: "ü", long: "ü".repeat(126) } });
+      await client.record(next, 1, { id: "unique", uniqueKey: "digest" });
+      await client.recordAll(next, [new NewJob(1, { id: "batch", meta: { a: "1" } })], { meta: { b: "2" } });
+      seen.open(job.meta);
+      throw new Never("refused");
+    });
+
+    const meta = { request: "r &\uFFFD", user: "42" };
+    assert.deepEqual([await seen.opened, await logged.opened], [meta, meta]);
+    const stored = async (idempotencyId: string) => (await client.store.getOccurrence({ trigger: next, idempotencyId })).meta;
+    assert.deepEqual(await Promise.all(["inherited", "changed", "unique", "batch"].map(stored)), [
+      "request=r+%26%FF&user=42", "part=%C3%BC&request=r+%26%FF", "", "a=1&b=2&request=r+%26%FF&user=42",
+    ]);
+    for (const bad of ["request=1", new Map(), { user: 42 }]) {
+      await assert.rejects(client.record(next, 1, { meta: bad as never }), { type: "malformed" });
+    }
+  });
+
   it("ends if the server refuses it", async (t) => {
     const handler = () => undefined;
     await assert.rejects(startWorker(t, { url, token: "wrong" }, "k", handler).ended, { name: "RefusedError", type: "unauthenticated" });

@@ -51,7 +51,8 @@ class Attempt:
     reports_overdue: bool = False
 
     def __str__(self) -> str:
-        return f"job {self.job.trigger} {self.job.idempotency_id!r} (attempt {self.job.attempt})"
+        meta = f", meta {self.job.meta}" if self.job.meta else ""
+        return f"job {self.job.trigger} {self.job.idempotency_id!r} (attempt {self.job.attempt}{meta})"
 
 
 class Attempts:

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 
 from ._errors import UnknownOutcomeError
+from ._meta import check_meta
 from ._record import NewJob, Recorded, RecordOptions, new_request
 from .v1 import store_pb as pb
 
@@ -48,10 +49,10 @@ def new_batches(kind: str, payloads: Iterable[object], shared: RecordOptions) ->
 
 
 def _merge(shared: RecordOptions, own: RecordOptions) -> RecordOptions:
-    """A job's own time replaces that of the call, in whichever form either is given."""
+    """A job's own time replaces that of the call, in whichever form either is given. Its metadata adds to the call's."""
     if own.get("delay") is not None or own.get("run_at") is not None:
         shared = {**shared, "delay": None, "run_at": None}
-    return {**shared, **own}
+    return {**shared, **own, "meta": {**check_meta(shared.get("meta")), **check_meta(own.get("meta"))}}
 
 
 def _payload_bytes(request: pb.RecordOccurrenceRequest) -> int:

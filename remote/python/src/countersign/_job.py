@@ -1,6 +1,7 @@
 """What a handler gets, what it can raise, and the limits of its kind."""
 
 import threading
+from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Final, Generic
 
@@ -34,6 +35,8 @@ class Job(Generic[Payload_co]):
     tenant: str = "default"
     stopped: threading.Event = field(default_factory=threading.Event, repr=False)
     """Is set when the handler must stop. A handler that has seen it set does not complete its job by returning."""
+    meta: Mapping[str, str] = field(default_factory=dict, repr=False, hash=False, kw_only=True)
+    """The metadata that it was recorded with. Bytes that are not UTF-8 are decoded with "surrogateescape"."""
     _is_last_attempt: bool | None = field(default=False, repr=False, kw_only=True)  # None if the server has not told
 
     @property

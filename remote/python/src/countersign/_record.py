@@ -10,6 +10,7 @@ from opentelemetry import context
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 from protobuf.wkt import Duration, Timestamp
 
+from ._meta import Meta, encode_meta
 from ._values import Key, Seconds, count, flag, scope, seconds, text, to_json
 from .v1 import store_pb as pb
 
@@ -48,6 +49,12 @@ class JobOptions(TypedDict, total=False):
     """The job's key in a limit per key."""
     data_subject: Key
     """Whom the job is about, for an erasure. In a handler, a job without a unique key inherits that of its job, unless this is empty."""
+    meta: Meta | None
+    """Ids that follow the work, such as a request id, with 256 bytes in all. One that does not fit is left out, with a warning.
+
+    In a handler, they are added to those of its job, and an empty value removes one. A job that drops its handler's data
+    subject because of a `unique_key` inherits none.
+    """
     tenant: Key
     event_store: str | None
 
@@ -88,6 +95,7 @@ def new_record(kind: str, payload: object, options: JobOptions, known: frozenset
     data_subject = options.get("data_subject")
     if data_subject is None and job and not unique_key:
         data_subject = job.data_subject
+    drops_subject = job and job.data_subject and unique_key and not text("data_subject", data_subject)
     return pb.RecordOccurrenceRequest(
         trigger=text("kind", kind),
         payload=to_json(payload),
@@ -99,6 +107,7 @@ def new_record(kind: str, payload: object, options: JobOptions, known: frozenset
         unique_key=unique_key,
         limit_key=text("limit_key", options.get("limit_key")),
         data_subject=text("data_subject", data_subject),
+        meta=encode_meta(job.meta if job and not drops_subject else "", options.get("meta")),
         scope=scope(options.get("tenant"), options.get("event_store")),
         cause=f"job/{job.id}" if job else "",
     )

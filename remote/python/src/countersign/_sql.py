@@ -71,6 +71,7 @@ def _insert(dialect: Dialect, kind: str, payload: object, options: InsertOptions
         "unique_key": job.unique_key,
         "limit_key": job.limit_key,
         "data_subject": job.data_subject,
+        "meta": job.meta,
         "tenant": text("tenant", options.get("tenant")),
         "event_store": options.get("event_store"),
         "cause": job.cause,
