@@ -4,7 +4,7 @@ import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fromBinary } from "@bufbuild/protobuf";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
-import { Discard, type Job, Never, NotYet, Snooze, Throttled, UNLIMITED } from "countersign-client";
+import { Discard, type Job, Never, NewJob, NotYet, Snooze, Throttled, UNLIMITED } from "countersign-client";
 import { ReleaseOccurrenceRequestSchema } from "countersign-client/proto";
 import { pino } from "pino";
 import winston from "winston";
