@@ -12,7 +12,7 @@ import (
 )
 
 // mostTasks is how often one call of [Settle] runs the work of one kind.
-const mostTasks = 10_000
+const mostTasks = 2_000
 
 // Settle runs the jobs and flows of all the service's workers, and publishes its outbox, until nothing is due. These make
 // work for each other, so one call follows a request to its last message. It is [app.Service.RunDue], and so also ticks
@@ -23,7 +23,7 @@ const mostTasks = 10_000
 // again. A job or a publication that fails does not fail the test: the service logs it, and [Jobs] shows the job's error.
 // Handlers and the publisher run concurrently in goroutines of their own, so they must not call t.Fatal.
 //
-// The test fails if the service is set up wrongly, if the database fails, and if work of one kind runs more than 10,000
+// The test fails if the service is set up wrongly, if the database fails, and if work of one kind runs more than 2,000
 // times in the call, as a job does that always enqueues another one. If the process is killed, Settle just returns.
 // It is not for a scenario of [CrashFlows].
 func Settle(t testing.TB, service *app.Service) {
@@ -60,5 +60,5 @@ func (e endlessError) Error() string {
 		work = "outbox messages"
 	}
 	return fmt.Sprintf("the service does not settle: %s of kind %q have run %d times while the clock stood still: "+
-		"check that they don't cause themselves without a delay", work, e.kind.Name, mostTasks)
+		"check that they don't cause themselves without a delay. For so much work on purpose, call the service's RunDue", work, e.kind.Name, mostTasks)
 }

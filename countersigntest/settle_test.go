@@ -80,7 +80,7 @@ func TestSettleNamesWorkThatNeverEnds(t *testing.T) {
 		_, err := again.Record(t.Context(), db, 1, nil)
 		require.NoError(t, err)
 		countersigntest.Settle(t, service)
-	}), `does not settle: jobs of kind "again" have run 10000 times`)
+	}), `does not settle: jobs of kind "again" have run 2000 times`)
 
 	assert.Contains(t, failures(t, func(t testing.TB) {
 		db := countersigntest.Memory(t).Open()

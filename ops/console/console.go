@@ -30,7 +30,7 @@ type Operator struct {
 	// dismiss signals.
 	MayAct bool
 
-	// MaySeePayloads shows payloads, answers, responses and the results and signals of steps. It also shows the errors of your handlers,
+	// MaySeePayloads shows payloads, metadata, answers, responses and the results and signals of steps. It also shows the errors of your handlers,
 	// because they can quote a payload. Every operator sees ids, and the reasons in the audit log.
 	MaySeePayloads bool
 

@@ -9,7 +9,7 @@ import (
 
 // ShowOptions are options of ops.Show. The zero value is the default.
 type ShowOptions struct {
-	Payloads bool // return payloads, answers, responses and the events of an owner, which can have personal data
+	Payloads bool // return payloads, metadata, answers, responses and the events of an owner, which can have personal data
 
 	// Limit is of entries: the last ones. 0 is 200, and a negative one is no limit. A limit above 1,000 also lets Show look at more
 	// messages and effects of an owner, at the causes of more outbox messages, and at more of the audit log. It then has all that
