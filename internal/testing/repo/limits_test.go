@@ -55,6 +55,7 @@ var limits = map[string]any{
 	"audit.MaxReasonBytes":            audit.MaxReasonBytes,
 	"countersign.MaxIdentityBytes":    countersign.MaxIdentityBytes,
 	"countersign.MaxInteger":          int64(countersign.MaxInteger),
+	"countersign.MaxMetaBytes":        countersign.MaxMetaBytes,
 	"countersign.MaxTraceBytes":       countersign.MaxTraceBytes,
 	"durable.MaxCommitBytes":          durable.MaxCommitBytes,
 	"durable.MaxCommitItems":          durable.MaxCommitItems,

@@ -1,6 +1,7 @@
 package drivers
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -137,7 +138,7 @@ func (s *driverSession) writeNewJobs() {
 	longest, shortest := serialRow(t, 0), serialRow(t, 1)
 	for i, c := range t.Columns {
 		if c.Type == driver.Text { // in quotes, because the payload is JSON
-			longest[i] = `"` + strings.Repeat("x", c.MaxBytes-2) + `"`
+			longest[i] = `"` + strings.Repeat("x", cmp.Or(c.MaxBytes, 64<<10)-2) + `"`
 			shortest[i] = "1"
 		}
 		if c.Optional && c.Name != "inserted_at" {
