@@ -47,6 +47,13 @@ func SetRivals(s *Store, hasRivals bool) {
 	}
 }
 
+// KeepTickets lets the store's tickets and rivalries outlast a test, as they outlast a claim on a healthy server.
+func KeepTickets(s *Store) {
+	for i := range s.rivals {
+		s.rivals[i].extraTime = time.Hour
+	}
+}
+
 // OpenTransactions counts the listed sessions whose transaction is not over.
 func OpenTransactions(s *Store) int {
 	s.heartbeat.mu.Lock()

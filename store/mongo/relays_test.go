@@ -51,6 +51,7 @@ func testFourRelays(t *testing.T, wrap func(*mongo.Store) relay.Store) {
 	var pods [4]*pod
 	for i := range pods {
 		pods[i] = newPod(t, server(t), o)
+		mongo.KeepTickets(pods[i].Store) // or the count would depend on the speed of the machine
 	}
 	backlog := make([]relay.Message, messages)
 	for i := range backlog {
@@ -76,7 +77,5 @@ func testFourRelays(t *testing.T, wrap func(*mongo.Store) relay.Store) {
 		})
 	}
 	running.Wait()
-	if tier.IsThorough() { // beside the other lanes of CI, relays gather smaller groups
-		assert.LessOrEqual(t, float64(commands.Load())/messages, 1.2, "commands for a message")
-	}
+	assert.LessOrEqual(t, float64(commands.Load())/messages, 1.2, "commands for a message")
 }

@@ -41,6 +41,8 @@ type rivals struct {
 	seenAt   time.Time
 	crowd    int   // how many rows of a window the rivals have had lately
 	lastDraw int64 // that has ended, or 0
+
+	extraTime time.Duration // is added to ticketLifetime and rivalryLasts; only tests set it, before the first claim
 }
 
 func (s *Store) rivalsIn(scope string) *rivals {
@@ -64,7 +66,7 @@ func ticketOf(place string) int32 { return int32(hashOf(place) >> 1) } //nolint:
 func (r *rivals) areRecent() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return time.Since(r.seenAt) < rivalryLasts
+	return time.Since(r.seenAt) < rivalryLasts+r.extraTime
 }
 
 func (r *rivals) note() {
@@ -229,14 +231,15 @@ func (s *Store) sendDraw(ctx context.Context, d *draw, offers []offer, replaced 
 		}
 		won = append(won, doc("$slice", bson.A{doc("$setDifference", bson.A{doc("$literal", wanted), "$$taken"}), o.window.limit}))
 	}
+	lifetime := (ticketLifetime + d.rivals.extraTime).Milliseconds()
 	isLive := doc("$and", bson.A{
 		doc("$gt", bson.A{"$$this.until", "$$NOW"}),
-		doc("$lte", bson.A{"$$this.until", doc("$add", bson.A{"$$NOW", 2 * ticketLifetime.Milliseconds()})}), // the clock can be set back
+		doc("$lte", bson.A{"$$this.until", doc("$add", bson.A{"$$NOW", 2 * lifetime})}), // the clock can be set back
 		doc("$not", doc("$in", bson.A{"$$this.id", bson.A{replaced, d.id}})),
 	})
 	taken := doc("$reduce", bson.M{"input": "$draws", "initialValue": bson.A{}, "in": doc("$concatArrays", bson.A{"$$value", "$$this.tickets"})})
 	own := bson.M{
-		"id": d.id, "until": doc("$add", bson.A{"$$NOW", ticketLifetime.Milliseconds()}),
+		"id": d.id, "until": doc("$add", bson.A{"$$NOW", lifetime}),
 		"tickets": doc("$let", bson.M{"vars": doc("taken", taken), "in": doc("$concatArrays", won)}),
 	}
 	// The client's FindOneAndUpdate is a retryable write, for which the server would store a copy of the document.
