@@ -32,6 +32,7 @@ const (
 
 var (
 	reminderJob = occurrence.Define[int]("reminder", occurrence.JobOptions{})
+	firstJob    = occurrence.Define[int]("first", occurrence.JobOptions{})
 	orphanJob   = occurrence.Define[int]("orphan", occurrence.JobOptions{}) // no worker handles it
 )
 

@@ -34,11 +34,11 @@ var idleTable = []struct {
 }{
 	{"due jobs without a worker", recordedJobs(orphanJob, occurrence.RecordOptions{}), cells{
 		"checks, monitor": {2.2, 27, 10_000},
-		"overview":        {2.2, 35, 10_000},
+		"overview":        {2.2, 26, 10_000},
 	}},
 	{"paused jobs", addPausedJobs, cells{
 		"checks, monitor": {2.2, 32, 10_000},
-		"overview":        {2.2, 39, 10_000},
+		"overview":        {2.2, 31, 10_000},
 	}},
 	{"jobs behind an order key", addBlockedJobs, cells{
 		"checks, monitor": {2.3, 54, 10_000},
@@ -46,11 +46,11 @@ var idleTable = []struct {
 	}},
 	{"delayed jobs", recordedJobs(reminderJob, occurrence.RecordOptions{Delay: month}), cells{
 		"checks, monitor": {1.7, 15, 10_000},
-		"overview":        {1.8, 22, 10_000},
+		"overview":        {1.7, 14, 10_000},
 	}},
 	{"running jobs", claimedJobs(reminderJob, keepRunning), cells{
 		"checks, monitor": {1.7, 64, 10_000},
-		"overview":        {1.8, 72, 10_000},
+		"overview":        {1.7, 64, 10_000},
 	}},
 	{"retrying jobs", claimedJobs(reminderJob, failing(occurrence.FailOccurrence{Delay: 24 * time.Hour})), cells{
 		"checks, monitor": {1.7, 210, 10_000},
@@ -67,7 +67,7 @@ var idleTable = []struct {
 	{"cancelled jobs", longAgo(claimedJobs(reminderJob, failing(occurrence.FailOccurrence{Never: true, Discard: true}))), nil},
 	{"completed jobs", longAgo(claimedJobs(reminderJob, completeJob)), nil},
 	{"jobs of the last hour", claimedJobs(reminderJob, completeJob), cells{
-		"overview": {1, 16, 20_000},
+		"overview": {1, 8, 20_000},
 	}},
 	{"sleeping flows", flowsThat(sleep), cells{
 		"checks, monitor, overview": {1.8, 201, 10_000},
@@ -83,17 +83,17 @@ var idleTable = []struct {
 	{"tenants", addDormantTenants, cells{
 		"checks":   {3, 17, noCeiling},
 		"monitor":  {4, 31, noCeiling},
-		"overview": {4, 35, noCeiling},
+		"overview": {4, 32, noCeiling},
 		"pruning":  {2, 16, noCeiling},
 	}},
 	{"job kinds", addDormantKinds, cells{
 		"checks, monitor": {2, 17, noCeiling},
-		"overview":        {2, 23, noCeiling},
+		"overview":        {2, 17, noCeiling},
 		"pruning":         {1, 8, noCeiling},
 	}},
 	{"schedules", addSchedules, cells{
 		"checks, monitor, overview": {1, 40, noCeiling},
-		"worker":                    {1.3, 43, noCeiling},
+		"worker":                    {1, 38, noCeiling},
 	}},
 	{"keys of a limit", addLimitKeys, cells{
 		"pruning": {1, 42, noCeiling},
@@ -255,6 +255,8 @@ func measureIdle(t *testing.T, add addRecords, n int) map[string]size {
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()
 		defer db.Close()
+		// The first job has costs to which no further one adds: the overview then reads the retention's schedule.
+		require.NoError(t, errorOf(firstJob.Record(t.Context(), db.Store, 0, &occurrence.RecordOptions{Delay: month})))
 		if add != nil {
 			add(t, db.Store, n)
 		}
