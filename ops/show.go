@@ -44,5 +44,6 @@ type FlowSignal = model.FlowSignal
 // An OpenStep is a step of a flow that can get its outcome from [GiveOutcome]. See [model.OpenStep] for the fields.
 type OpenStep = model.OpenStep
 
-// An OldDescendant is a held flow with an old step, for which another flow waits. See [model.OldDescendant] for the fields.
+// An OldDescendant is a held flow with an old step, for which another flow waits. See [model.OldDescendant] for the
+// fields.
 type OldDescendant = model.OldDescendant

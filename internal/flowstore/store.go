@@ -172,7 +172,8 @@ type Start struct {
 // A Release ends a run. At most one of End, Continue, IsHeld, Delay, IsSleep, IsFirst, Signal and Children is set, but Signal can go
 // with IsHeld, and Signal and Children with IsFirst. With none, the flow is due at once.
 //
-// The flow is also due at once if the run has missed something: a cancellation, a signal, the end of a child, or a retry.
+// The flow is also due at once if the run has missed something: a cancellation, a signal, the end of a child, or
+// a retry.
 type Release struct {
 	// These say what the run has seen.
 	SawCancel bool

@@ -20,7 +20,8 @@ func (w *flowWorld) expectState(ref flow.Ref[string], want flow.State, inReason 
 	}
 }
 
-// allParts is code whose parts fail, sleep, or have a call in doubt, as their keys say. It pauses before its last start.
+// allParts is code whose parts fail, sleep, or have a call in doubt, as their keys say. It pauses before its last
+// start.
 func allParts(pause func(), keys ...string) flowCode {
 	order := func(f *flow.Run, _ string) (string, error) {
 		results, err := flow.All(f, "parts", partFlow, keys, func(key string) string {
