@@ -30,7 +30,7 @@ describe("a worker", { concurrency: true }, () => {
       const { id } = await client.record(kind, { a: [1] }, { id: "x", tenant: "eu", orderKey: "o", limitKey: "l" });
       const { globalId, ...job } = await got.opened;
       const expected = { id, kind, payload: { a: [1] }, idempotencyId: "x", attempt: 1, isLastAttempt: false, orderKey: "o", limitKey: "l" };
-      assert.deepEqual(job, { ...expected, tenant: "eu" });
+      assert.deepEqual(job, { ...expected, tenant: "eu", meta: {} });
       assert.notEqual(globalId, "");
       await stop();
       assert.equal((await read(id, "eu")).state, "completed");
@@ -303,7 +303,7 @@ describe("a worker", { concurrency: true }, () => {
     const [kind, next] = [newKind(), newKind()];
     const seen = gate<unknown>();
     const logged = gate<unknown>();
-    const log = (fields: Record<string, unknown>) => { logged.open(fields["meta"]); };
+    const log = (fields: Record<string, unknown>) => { logged.open(fields.meta); };
     await client.store.registerTriggers({ triggers: [{ id: kind, schema: "true" }] });
     await client.store.recordOccurrence({ trigger: kind, idempotencyId: "a", payload: "1", dataSubject: "ann", meta: "request=r+%26%FF&user=42" });
     startWorker(t, { url, logger: { warn: log, error: log } }, kind, async (job) => {
