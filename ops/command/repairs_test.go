@@ -263,4 +263,10 @@ func TestRetryTakesTheOwnIDOfAFlowAndReachesItsChildren(t *testing.T) {
 	_, err := pack.Start(t.Context(), w.db, "", &occurrence.RecordOptions{ID: "order-1"})
 	require.NoError(t, err)
 	assert.Contains(t, w.run(2, "retry -reason fixed order-1"), "name the record by its subject")
+
+	acme := countersign.DefaultScope()
+	acme.Namespace = "acme"
+	_, err = pack.Start(t.Context(), w.db, "", &occurrence.RecordOptions{ID: "order-1", Scope: acme})
+	require.NoError(t, err)
+	assert.Contains(t, w.run(2, "retry -reason fixed order-1"), "flow:pack order-1 (tenant acme)")
 }

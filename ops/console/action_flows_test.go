@@ -245,6 +245,8 @@ func TestPageOfAParentRetriesItsHeldChildren(t *testing.T) {
 
 	link := "?page=story&subject=job/" + occurrence.ID(countersign.DefaultScope(), batch.Trigger(), "march")
 	form := d.ann.get(link).click("Retry")
+	assert.Equal(t, form.url, d.ann.search("march").click("Retry all 2 held flows").url)
+	assert.NotContains(t, d.ann.as("reader").search("march").text(), "Retry all")
 	assert.Contains(t, form.text(), "This retries 2 held flows that it waits for")
 	assert.Contains(t, form.text(), "2 flows with a step that was first sent more than 24 hours ago")
 	done := form.submit("reason", "fixed")

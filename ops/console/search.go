@@ -41,6 +41,7 @@ func showSearch(r *request) (response, error) {
 	listed := slices.Concat(found.Matches, found.Similar)
 	if len(found.Stories) == 1 {
 		data.Story = new(r.storyPage(found.Stories[0], false))
+		r.offerRetryOfAll(data.Story.Verdict, found.Stories[0].Items[0])
 		data.Story.MoreURL = r.moreLink(link("page", "search", "q", id))
 		untold := slices.DeleteFunc(found.Matches, func(match ops.Item) bool {
 			return slices.ContainsFunc(found.Stories[0].Items, func(i ops.Item) bool { return i.Subject == match.Subject })
@@ -49,7 +50,9 @@ func showSearch(r *request) (response, error) {
 		listed = slices.Concat(untold, found.Similar)
 	} else {
 		for _, story := range found.Stories {
-			data.Verdicts = append(data.Verdicts, r.verdictOf(story))
+			card := r.verdictOf(story)
+			r.offerRetryOfAll(card, story.Items[0])
+			data.Verdicts = append(data.Verdicts, card)
 		}
 	}
 	data.Records = r.rows(listed)

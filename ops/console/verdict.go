@@ -59,6 +59,22 @@ func (r *request) verdictOf(story ops.Story) *verdictCard {
 	return card
 }
 
+// offerRetryOfAll adds the retry of a flow to a verdict about another record, if the flow waits for several held ones.
+// A search needs that, because it has no heading with the flow's own buttons. card can be nil.
+func (r *request) offerRetryOfAll(card *verdictCard, flow ops.Item) {
+	if card == nil || card.IsOwn || flow.HeldDescendants < 2 || !r.operator.MayAct {
+		return
+	}
+	all := button{Label: "Retry all " + count(flow.HeldDescendants, "held flow", "held flows"), URL: actionLink(flow.Subject, ops.Retry)}
+	for i, b := range card.Record.Buttons {
+		if b.URL == actionLink(card.Record.Subject, ops.Retry) {
+			all.IsPrimary = b.IsPrimary && len(flow.OldDescendants) == 0
+			card.Record.Buttons[i].IsPrimary = false
+		}
+	}
+	card.Record.Buttons = slices.Insert(card.Record.Buttons, 0, all)
+}
+
 // resumeButtons returns the buttons of the paused job kind for which a job waits.
 func (r *request) resumeButtons(items []ops.Item, job ops.Item) []button {
 	at := slices.IndexFunc(items, func(i ops.Item) bool { return i.State == "paused" && i.Name == job.Name && i.Tenant == job.Tenant })
