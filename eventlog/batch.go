@@ -39,7 +39,7 @@ type batch struct {
 	took    time.Duration
 
 	tried int           // how many events the last call of the handler got
-	saved ObserverState // what the last committed transaction of the handler has stored
+	saved ObserverState // as it was stored at the start, and then by each committed transaction of the handler
 
 	logContext logging.Context // the context of the latest delivery, for the lines about its failure
 

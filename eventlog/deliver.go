@@ -61,8 +61,8 @@ func (r *run) hasPlaceBeside() bool {
 // divide divides new events into batches. All events of a source are in one, and each has its
 // events in order.
 func (h *hold) divide(events []Recorded) [][]Recorded {
-	if h.pages != nil && len(events) > 0 {
-		return [][]Recorded{events} // the batch cuts its pages as it goes
+	if h.inTx && len(events) > 0 {
+		return [][]Recorded{events} // its transactions run one after another, and the batch cuts its pages as it goes
 	}
 	size := max(1, int(batchTime/max(h.usual, 1)))
 	if h.alone() {
@@ -72,8 +72,8 @@ func (h *hold) divide(events []Recorded) [][]Recorded {
 	place := map[string]int{}
 	for _, e := range events {
 		i, ok := place[e.Source]
-		if !ok || h.inTx {
-			if i = len(batches) - 1; i < 0 || h.inTx || len(batches[i]) >= size {
+		if !ok {
+			if i = len(batches) - 1; i < 0 || len(batches[i]) >= size {
 				batches, i = append(batches, nil), i+1
 			}
 			place[e.Source] = i
@@ -127,7 +127,7 @@ func (h *hold) start(events []Recorded) {
 		h.pending = slices.Insert(h.pending, 0, events)
 	default:
 		h.launch(&batch{
-			events: events, replay: h.state.ReplayBefore, singlyBefore: h.singlyBefore,
+			events: events, replay: h.state.ReplayBefore, singlyBefore: h.singlyBefore, saved: h.state,
 			since: h.started, sinceBytes: h.startedBytes,
 		})
 	}

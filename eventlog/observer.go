@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/registry"
@@ -161,26 +160,6 @@ func NewTxObserver[T Observers](s TxLog[T], handler func(ctx context.Context, tx
 	}
 	o.Concurrency = cmp.Or(o.Concurrency, 1)
 	return newObserver(&Observer{store: s, o: o, inTx: true, handler: handle})
-}
-
-// commitWithProgress calls body in a transaction, which also saves that a batch has handled its events up to last.
-func commitWithProgress[T Observers](ctx context.Context, s TxLog[T], b *batch, last Recorded, body func(context.Context, T) error) error {
-	var failure error
-	var saved ObserverState
-	err := runner.InLeasedTx(ctx, s.InTx, func(ctx context.Context, tx T) (err error) {
-		if failure = body(ctx, tx); failure != nil {
-			return failure
-		}
-		saved, err = tx.SaveObserver(ctx, b.progress(last))
-		return err
-	})
-	if failure != nil {
-		return errkind.Without(failure) // whatever it is, nothing was committed
-	}
-	if err == nil {
-		b.saved = saved
-	}
-	return err
 }
 
 var errNoHandler = &countersign.MalformedError{Field: "handler", Reason: "is nil"}

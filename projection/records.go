@@ -14,32 +14,30 @@ const recordsAtOnce = 500
 // An ownerProgress is what a delivery has read about its owner.
 type ownerProgress struct {
 	Progress
-	records []durable.Record // all after the checkpoint, or nil if they were not read yet
+	backlog *checkpoints.Backlog // nil unless the engine has read it; it has all records after the checkpoint, or none
 }
 
-// readOwner is [Store.ReadProgress], except that the engine can bring the owner's new record along. An adapter
-// gets the public calls. The checkpoint can lack its entries unless withEntries is set.
-func readOwner(ctx context.Context, s Store, req ReadProgress, withEntries bool) (ownerProgress, error) {
+// readOwner is [Store.ReadProgress] for the only owner of a request, except that the engine can bring its records
+// along. An adapter gets the public calls. A request with entries skips those of a split checkpoint.
+func readOwner(ctx context.Context, s Store, req checkpoints.ReadBacklogs) (ownerProgress, error) {
 	if batches := batchesOf(s); batches != nil {
-		backlogs, err := batches.ReadBacklogs(ctx, checkpoints.ReadBacklogs{
-			Projection: req.Projection, Owners: []string{req.Owner}, WithEntries: withEntries,
-		})
+		backlogs, err := batches.ReadBacklogs(ctx, req)
 		if err != nil {
 			return ownerProgress{}, err
 		}
 		if len(backlogs) == 1 { // else the owner is unusual
 			b := backlogs[0]
-			return ownerProgress{Progress{Head: b.Head, Checkpoint: b.Checkpoint}, b.Records}, nil
+			return ownerProgress{Progress{Head: b.Head, Checkpoint: b.Checkpoint}, b}, nil
 		}
 	}
-	progress, err := s.ReadProgress(ctx, req)
+	progress, err := s.ReadProgress(ctx, ReadProgress{Projection: req.Projection, Owner: req.Owners[0], SkipPages: req.WithEntries})
 	return ownerProgress{Progress: progress}, err
 }
 
 // next returns the owner's records after a position.
 func (p ownerProgress) next(ctx context.Context, s durable.Store, after uint64) ([]durable.Record, error) {
-	if p.records != nil && after == p.Checkpoint.Through {
-		return p.records, nil
+	if p.backlog != nil && p.backlog.Records != nil && after == p.Checkpoint.Through {
+		return p.backlog.Records, nil
 	}
 	return next(ctx, s, p.Head, after)
 }

@@ -15,12 +15,13 @@ const MaxUnpagedBytes = 16 << 10
 
 // A Backlog is what a projection has not applied of one owner.
 type Backlog struct {
-	Head       durable.Head // only Owner, Mode, Position and Erased are sure to be set
-	Checkpoint proof.Checkpoint
-	Records    []durable.Record // those after the checkpoint that were read so far; never beyond the head
-	OwnerKey   int64            // the engine's key of the owner's rows
-	IsNew      bool             // the projection is known to have no checkpoint of the owner
-	FeedTail   uint64           // [feedheads.Heads].Tail if the head is from the feed, or else 0
+	Head        durable.Head // only Owner, Mode, Position and Erased are sure to be set
+	Checkpoint  proof.Checkpoint
+	Records     []durable.Record // those after the checkpoint that were read so far; never beyond the head
+	OwnerKey    int64            // the engine's key of the owner's rows
+	ObserverKey int64            // that of the projection's observer, or 0 if it was not read
+	IsNew       bool             // the projection is known to have no checkpoint of the owner
+	FeedTail    uint64           // [feedheads.Heads].Tail if the head is from the feed, or else 0
 }
 
 // ChangeTo returns the change that replaces the backlog's checkpoint.
@@ -59,13 +60,17 @@ type ReadBacklogs struct {
 	Owners      []string
 	Heads       feedheads.Heads // the store reads the owners unless all are here
 	WithEntries bool
+
+	// Earlier is nil, or what an earlier call has returned for the only owner, with its records. The result has these
+	// records if they are still all that the checkpoint lacks.
+	Earlier *Backlog
 }
 
 // Store reads and saves the progress of many owners.
 type Store interface {
 	// ReadBacklogs returns the backlogs in the order of owners. It can leave out unusual owners, such as those whose
 	// checkpoint is split, and the entries of the checkpoints unless WithEntries is set. The backlogs have no records,
-	// except that a call for one owner can bring the only record that this owner's checkpoint lacks.
+	// except that a call for one owner can bring all records that this owner's checkpoint lacks.
 	ReadBacklogs(ctx context.Context, req ReadBacklogs) ([]*Backlog, error)
 
 	// ReadRecords gives each backlog its next records, up to limit. The backlogs must lack records and have none yet.
@@ -81,6 +86,11 @@ type Store interface {
 type Port interface {
 	// Checkpoints returns a store whose number of round trips does not grow with the number of owners.
 	Checkpoints() Store
+
+	// DeferCheckpoint leaves the save of a checkpoint without entries to the commit of the port's transaction, which
+	// has read the backlog. If the fence or the checkpoint has changed by then, the transaction runs again. It returns
+	// false if it has done nothing.
+	DeferCheckpoint(ctx context.Context, projection string, fence uint64, read *Backlog, next proof.Checkpoint) (bool, error)
 
 	// ReadUnlistedOwners returns the owners whose latest commit has no number in the feed yet.
 	ReadUnlistedOwners(ctx context.Context) ([]string, error)

@@ -498,11 +498,18 @@ func (t *transaction) flush(ctx context.Context) error {
 		return t.fail(err)
 	}
 	b := t.newBulk()
+	for _, r := range expected {
+		if r.Lock { // before the write that changes this row
+			b.expect(r)
+		}
+	}
 	for _, w := range t.queued {
 		b.write(w)
 	}
-	for _, r := range expected { // behind the writes, which may create these rows
-		b.expect(r)
+	for _, r := range expected {
+		if !r.Lock { // behind the writes, which may create this row
+			b.expect(r)
+		}
 	}
 	for _, l := range t.locked {
 		if !b.written[l.id] {

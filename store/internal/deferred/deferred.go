@@ -2,6 +2,9 @@
 // request has assumed.
 //
 // A handler runs again for only two reasons: the job's trigger or queue has changed, or its id is stored with another payload.
+//
+// The runners of read models defer the save of their progress in the same way. They run again
+// only if another has overtaken them.
 package deferred
 
 import (
@@ -9,7 +12,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// An Insert is new rows, and what their request would have read.
+// An Insert is new rows or the change of one, and what their request would have read.
 type Insert struct {
 	Assumed Assumption
 	Unless  *Duplicate // nil if the id is known to be new; only a [Comparer] gets one
@@ -20,6 +23,7 @@ type Insert struct {
 type Assumption interface {
 	// Reads returns reads with one look-up each, and in Found the one row that it must find. Other transactions use the same
 	// reads, so the driver must not change them.
+	// A read that locks finds the row that the write changes, as it was before.
 	Reads() []*driver.Read
 	// Forget is called after a run whose assumptions did not all hold. Later requests then read first.
 	Forget()

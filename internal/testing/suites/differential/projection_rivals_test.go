@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"strings"
+	"sync"
 	"testing"
 
 	"github.com/countersign/countersign/durable"
@@ -29,17 +31,23 @@ func (d *interruptedDatabase) InTx(ctx context.Context, body func(context.Contex
 	return d.Database.InTx(ctx, body)
 }
 
+// depositToEach commits one event to each of some owners, whose ids are a prefix and a number.
+func depositToEach(t *testing.T, db *store.Database, prefix string, owners int, id string) {
+	var commits sync.WaitGroup
+	for n := range owners {
+		commits.Go(func() {
+			assert.NoError(t, errorOf(bookSavings(t.Context(), db, fmt.Sprint(prefix, n), id, deposited{1})))
+		})
+	}
+	commits.Wait()
+}
+
 // A page of many owners reads no owner, and no checkpoint that it takes for new. Its save must still notice a rival.
 func TestPageOfManyOwnersIsCheckedWhenItIsSaved(t *testing.T) {
 	const owners = 18
 	onEachBackendOfAny(t, func(t *testing.T, db *store.Database) {
 		ctx := t.Context()
 		require.NoError(t, errorOf(peer.Worker{DB: db}.Do(ctx, peer.Prepare)))
-		deposit := func(prefix, id string) {
-			for n := range owners {
-				require.NoError(t, errorOf(bookSavings(ctx, db, fmt.Sprint(prefix, n), id, deposited{1})))
-			}
-		}
 		erase := func(owner string) {
 			require.NoError(t, errorOf(db.EraseOwner(ctx, durable.EndOwner{Owner: owner, Operator: "ann"})))
 		}
@@ -56,12 +64,15 @@ func TestPageOfManyOwnersIsCheckedWhenItIsSaved(t *testing.T) {
 				require.NoError(t, errorOf(db.ReadTail(ctx, eventlog.ReadTail{Sequence: projection.Feed()})))
 			},
 			"erasure in traffic": func(name string, _ uint64) {
-				deposit("other "+name, "1")
+				depositToEach(t, db, "other "+name, owners, "1")
 				erase(name + "0")
 			},
 		}
 		for rival, interfere := range rivals {
 			for _, position := range []uint64{1, 2} { // at 2, the checkpoints exist
+				if position == 2 && strings.Contains(rival, " ") {
+					continue // every erasure deletes that checkpoint, so one is enough
+				}
 				name := fmt.Sprintf("%s at %d/", rival, position)
 				interrupted := &interruptedDatabase{Database: db}
 				apply := func(ctx context.Context, tx store.Tx, page []projection.News) error {
@@ -78,10 +89,10 @@ func TestPageOfManyOwnersIsCheckedWhenItIsSaved(t *testing.T) {
 				options := projection.Options{IDPrefix: name, Logger: slog.New(slog.DiscardHandler)}
 				rows := projection.NewTxPages(interrupted, name, apply, options)
 				if position == 2 {
-					deposit(name, "earlier")
+					depositToEach(t, db, name, owners, "earlier")
 					require.NoError(t, rows.CatchUp(ctx))
 				}
-				deposit(name, "last")
+				depositToEach(t, db, name, owners, "last")
 				interrupted.before = func() { interfere(name, position) }
 				require.NoError(t, rows.CatchUp(ctx))
 				got := countPagedRows(t, db)

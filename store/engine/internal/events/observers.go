@@ -14,7 +14,12 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var partitionOf = table.NewQuery(schema.PartitionTable, "observer_key source", "")
+var (
+	partitionOf = table.NewQuery(schema.PartitionTable, "observer_key source", "")
+
+	// setState leaves the names alone, because SQLite would write their index again.
+	setState = table.Setting(&schema.ObserverTable.Table, "next replay_before incarnation fence holder lease_until paged_next")
+)
 
 // ClaimObserver implements [eventlog.Observers].
 func (e *Events) ClaimObserver(ctx context.Context, req eventlog.ClaimObserver) (eventlog.ObserverState, error) {
@@ -115,13 +120,14 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 	rule func(eventrules.ObserverSlice) (eventrules.ObserverPlan, error),
 ) (plan eventrules.ObserverPlan, err error) {
 	key = key.Named()
+	var row *schema.ObserverRow
 	err = e.change(ctx, op, key.Sequence, func(ctx context.Context, tx driver.Tx) error {
 		observer := table.Find(schema.LockObserver, schema.ObserverRow{State: eventlog.ObserverState{Key: key}})
 		slice, err := lockObservers(ctx, tx, observer, key.Sequence)
 		if err != nil {
 			return err
 		}
-		var row *schema.ObserverRow
+		row = nil
 		if observer.Found.Len() > 0 {
 			row = new(observer.Row(0))
 			slice.State = stateOf(row)
@@ -139,13 +145,14 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 				return err
 			}
 		}
-		write := table.Put[schema.ObserverRow]
+		write := table.Update(schema.ObserverTable, setState)
 		if row == nil {
 			row = &schema.ObserverRow{Key: e.keyMaker.NewKey(now, key.Sequence.Namespace.EventStore, key.Sequence.Namespace.Name)}
-			write = table.Insert[schema.ObserverRow]
+			write = table.Insert(schema.ObserverTable)
 		}
 		*row = withState(*row, plan.State)
 		row.State.Key = key
+		write.Add(*row)
 		gone := table.Delete(schema.PartitionTable)
 		put := table.Put(schema.PartitionTable)
 		skipped := table.Put(schema.SkipTable)
@@ -158,7 +165,7 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 		for _, p := range plan.Skipped {
 			skipped.Add(schema.PartitionRow{Observer: row.Key, Partition: p})
 		}
-		writes := []driver.Write{write(schema.ObserverTable, *row).Write, gone.Write, put.Write, skipped.Write}
+		writes := []driver.Write{write.Write, gone.Write, put.Write, skipped.Write}
 		if record != nil {
 			writes = append(writes, record(now))
 		}
@@ -166,6 +173,9 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 	})
 	if err != nil {
 		return eventrules.ObserverPlan{}, err
+	}
+	if row != nil && !e.isJoined {
+		e.keepObserver(*row)
 	}
 	return plan, nil
 }

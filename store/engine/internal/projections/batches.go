@@ -47,7 +47,7 @@ func (b batches) ReadBacklogs(ctx context.Context, req checkpoints.ReadBacklogs)
 		return b.readListed(ctx, req)
 	}
 	newest := table.Find(recordAt)
-	if len(ids) == 1 { // many owners share the round trip of ReadRecords
+	if len(ids) == 1 && req.Earlier == nil { // many owners share the round trip of ReadRecords
 		if seen, _ := txn.RecallOwner(b.rows, ids[0]); seen.Position > 0 {
 			newest.Add(schema.RecordRow{Owner: seen.Key, Record: durable.Record{Position: seen.Position}})
 		}
@@ -72,7 +72,13 @@ func (b batches) ReadBacklogs(ctx context.Context, req checkpoints.ReadBacklogs)
 		if err != nil || c.paged.Projection != "" {
 			continue // ReadProgress handles this owner, or reports its error
 		}
-		backlog := &checkpoints.Backlog{Head: head, Checkpoint: c.newest(), OwnerKey: c.owner.Key}
+		backlog := &checkpoints.Backlog{Head: head, Checkpoint: c.newest(), OwnerKey: c.owner.Key, IsNew: c.whole.Projection == ""}
+		if earlier := req.Earlier; earlier != nil {
+			backlog.ObserverKey = earlier.ObserverKey
+			if earlier.Checkpoint.Through == backlog.Checkpoint.Through && uint64(len(earlier.Records)) == backlog.CountRecords() {
+				backlog.Records = earlier.Records
+			}
+		}
 		for row := range newest.Each {
 			if row.Owner == c.owner.Key && row.Position == head.Position && backlog.CountRecords() == 1 {
 				backlog.Records = []durable.Record{row.Record}
@@ -99,7 +105,8 @@ func (b batches) readListed(ctx context.Context, req checkpoints.ReadBacklogs) (
 		return nil, err
 	}
 	ids := req.Owners
-	if firstRow(observer).PagedNext > 0 {
+	observerRow := firstRow(observer)
+	if observerRow.PagedNext > 0 {
 		stored, err := checkpointQueries{paged: schema.PagedOf}.readMany(ctx, b.db, req.Projection, ids)
 		if err != nil {
 			return nil, err
@@ -126,7 +133,8 @@ func (b batches) readListed(ctx context.Context, req checkpoints.ReadBacklogs) (
 		}
 		checkpoint, isSaved := saved[id]
 		backlogs[i] = &checkpoints.Backlog{
-			Head: head, Checkpoint: checkpoint, OwnerKey: listed.Key, IsNew: !isSaved, FeedTail: req.Heads.Tail,
+			Head: head, Checkpoint: checkpoint, OwnerKey: listed.Key, ObserverKey: observerRow.Key,
+			IsNew: !isSaved, FeedTail: req.Heads.Tail,
 		}
 	}
 	return backlogs, nil

@@ -4,13 +4,18 @@ import (
 	"context"
 	"slices"
 
+	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/checkpoints"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
+	fenceOf         = table.NewQuery(schema.ObserverTable, "observer_key", "", table.Show("fence"))
+	lockThrough     = table.With(lockCheckpoint, table.Show("through"))
 	ownerClosing    = table.With(schema.OwnerByID, table.Show("owner_id closed"))
 	closingsOfMoved = table.NewQuery(schema.OwnerTable, "moved", "", table.Show("owner_id closed"))
 	closingsAfter   = table.NewQuery(schema.OwnerTable, "", "number", table.Show("owner_id closed"))
@@ -72,6 +77,28 @@ func (b batches) SaveCheckpoints(ctx context.Context, name string, fence uint64,
 		}
 		return tx.Write(ctx, insert.Write, put.Write)
 	})
+}
+
+// DeferCheckpoint implements [checkpoints.Port]. Its commit makes the checks of [Projections.SaveCheckpoint]. Like a
+// page, it need not look for pages.
+func DeferCheckpoint(
+	ctx context.Context, db driver.Driver, name string, fence uint64, read *checkpoints.Backlog, next proof.Checkpoint,
+) (bool, error) {
+	if read.ObserverKey == 0 {
+		return false, nil
+	}
+	now, err := db.Now(ctx)
+	if err != nil {
+		return false, err
+	}
+	stored := storedCheckpoint{projection: name, ownerID: read.Head.Owner}
+	assumed := []*driver.Read{txn.Assume(fenceOf, schema.ObserverRow{Key: read.ObserverKey, State: eventlog.ObserverState{Fence: fence}})}
+	write := table.Insert[schema.CheckpointRow]
+	if !read.IsNew {
+		assumed = append(assumed, txn.Assume(lockThrough, stored.newRow(read.Checkpoint, now)))
+		write = table.Put[schema.CheckpointRow]
+	}
+	return txn.Defer(ctx, db, assumed, write(schema.CheckpointTable, stored.newRow(next, now)).Write)
 }
 
 // findErased returns a set that has each owner of the changes which was erased since its head was read. It carries out
