@@ -30,23 +30,30 @@ import (
 // because new jobs keep their leases while the last waiting ones are claimed. If other processes keep recording jobs
 // that wait, it would only double the claims. So an intake that often fails rests, and leaves all jobs to claims.
 //
+// A reservation lasts for a commit and a check. If handlers return much sooner, the slots would stand empty most of the
+// time. So a worker with many such handlers overbooks, and a job that finds no slot waits for the next check.
+//
 // # Invariants
 //
 //   - Handlers never exceed the concurrency. A poll is promised its slots before it leases, and no job starts on a check
 //     that a promised poll may have overtaken.
-//   - Claims ignore the reservations of open transactions, so a long one holds no job up. They leave the slots of sealed
-//     ones free, so no later job takes such a slot.
+//   - Claims ignore the reservations of open transactions, so a long one holds no job up. Unless the worker
+//     overbooks, they leave the slots of sealed ones free, so no later job takes such a slot.
 //   - A job id has at most one reservation, and none while it runs here. A claim that leases the job voids it. So a lease
 //     is never started or released on behalf of another transaction, whose row could look the same.
 //   - A lease that may have been committed and has no reservation is left to the [runner.Recovery].
 const (
-	longestCheckPause = 3 * time.Millisecond  // that lets more jobs share the next check
-	slowCheck         = 25 * time.Millisecond // from here on, deleted index entries can be the cause, which claims skip
-	pollPatience      = 50 * time.Millisecond // how long a job waits for a claim to take the jobs before it
-	maxChecks         = 4                     // of one job
+	checkInterval = 3 * time.Millisecond  // under load, so that several jobs share a check
+	slowCheck     = 25 * time.Millisecond // from here on, deleted index entries can be the cause, which claims skip
+	pollPatience  = 50 * time.Millisecond // how long a job waits for a claim to take the jobs before it
+	maxChecks     = 4                     // of one job
 
 	strikesForRest = 16 // a check that finds waiting jobs or is slow adds two, and any other takes one away
 	intakeRest     = 2 * time.Second
+
+	quickHandler    = 10 * time.Millisecond
+	quickToOverbook = 128                   // a quick handler adds one, up to twice as much, and any other takes four away
+	overbookedFor   = 50 * time.Millisecond // after the last quick handler
 
 	lastCommitPatience = 3 * time.Second // how long a worker that stops waits for sealed reservations
 )
@@ -74,6 +81,8 @@ type intake struct {
 	promises   uint64                  // that have ended
 	isCaughtUp bool
 	restsUntil time.Time
+	quick      int       // see quickToOverbook
+	quickAt    time.Time // when a quick handler has last returned
 	filledAt   time.Time // when a job from here has last taken the last slot
 	hasDoubt   bool      // the recovery has to be told of a lost lease
 	isClosed   bool
@@ -112,12 +121,40 @@ func (in *intake) Reserve(id string) jobhost.Reservation {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	isKnown := in.reserved[id] != nil || r.newest[id] != nil
-	if !in.isCaughtUp || in.isStopping() || isKnown || r.emptySlots() <= len(in.reserved) || time.Now().Before(in.restsUntil) {
+	if !in.isCaughtUp || in.isStopping() || isKnown || r.emptySlots()+in.overbooking() <= len(in.reserved) || time.Now().Before(in.restsUntil) {
 		return nil
 	}
 	slot := &reservation{intake: in, id: id}
 	in.reserved[id] = slot
 	return slot
+}
+
+// overbooking returns how many reservations there can be beyond the empty slots. It needs run.mu.
+func (in *intake) overbooking() int {
+	slots := in.run.o.Concurrency
+	if in.quick < quickToOverbook || slots == 1 || time.Since(in.quickAt) > overbookedFor { // one slot keeps the order
+		return 0
+	}
+	return min(2*slots, 2*DefaultConcurrency)
+}
+
+// claimableSlots returns how many jobs a claim may lease. It needs run.mu.
+func (in *intake) claimableSlots() int {
+	return max(in.run.emptySlots()-max(in.sealed-in.overbooking(), 0), 0)
+}
+
+// noteReturn follows the end of each handler. It needs run.mu, and does nothing for a nil intake.
+func (in *intake) noteReturn(t *task) {
+	if in == nil {
+		return
+	}
+	now := time.Now()
+	if now.Sub(t.placedAt) > quickHandler {
+		in.quick = max(in.quick-4, 0)
+		return
+	}
+	in.quick = min(in.quick+1, 2*quickToOverbook)
+	in.quickAt = now
 }
 
 // isStopping needs run.mu.
@@ -144,14 +181,14 @@ func (in *intake) NoteBacklog() {
 func (in *intake) IsNeeded() bool {
 	in.run.mu.Lock()
 	defer in.run.mu.Unlock()
-	return in.hasDoubt || in.run.emptySlots() <= in.sealed
+	return in.hasDoubt || in.claimableSlots() == 0
 }
 
 // Promise implements [jobhost.Intake].
 func (in *intake) Promise(most int) int {
 	in.run.mu.Lock()
 	defer in.run.mu.Unlock()
-	granted := max(min(most, in.run.emptySlots()-in.sealed), 0)
+	granted := min(most, in.claimableSlots())
 	in.promised = max(in.promised, granted) // a poll can need several transactions
 	return granted
 }
@@ -266,12 +303,9 @@ func (s *reservation) Seal() bool {
 func (s *reservation) Commit(job any) {
 	s.handed = job
 	s.job = job.(interface{ Job() *Claimed }).Job()
-	s.intake.enqueue(s)
-}
-
-func (in *intake) enqueue(slots ...*reservation) {
+	in := s.intake
 	in.run.mu.Lock()
-	in.committed = append(in.committed, slots...)
+	in.committed = append(in.committed, s)
 	in.run.mu.Unlock()
 	signal(in.arrived)
 }
@@ -304,36 +338,47 @@ func (s *reservation) end() {
 // keepChecking has steps 3 and 4. It returns when the run has ended.
 func (in *intake) keepChecking() {
 	r := in.run
-	for {
-		select {
-		case <-in.arrived:
-		case <-r.ctx.Done():
-			return
+	var slots []*reservation
+	for r.ctx.Err() == nil {
+		if len(slots) == 0 {
+			select {
+			case <-in.arrived:
+			case <-r.ctx.Done():
+			}
 		}
 		r.mu.Lock()
-		slots := in.committed
+		slots = append(slots, in.committed...)
 		in.committed = nil
 		r.mu.Unlock()
-		if len(slots) == 0 {
-			continue
-		}
-		began := time.Now()
-		verdicts, err := in.check(slots)
-		took := time.Since(began)
-		if err != nil || !in.awaitPromise() {
-			for _, s := range slots {
-				s.Cancel(true)
-			}
-			continue
-		}
-		in.noteCheck(took, slices.Contains(verdicts, jobhost.Behind))
-		if behind := in.carryOut(slots, verdicts); len(behind) > 0 {
-			in.awaitPoll()
-			in.enqueue(behind...)
-		} else if len(slots) > 1 { // several transactions record at a time, and nobody waits for a single job
-			<-timer.After(min(2*took, longestCheckPause))
+		if len(slots) > 0 {
+			slots = in.checkAndStart(slots)
 		}
 	}
+}
+
+// checkAndStart returns the jobs to check again, when it is time for the next check.
+func (in *intake) checkAndStart(slots []*reservation) (again []*reservation) {
+	began := time.Now()
+	verdicts, err := in.check(slots)
+	took := time.Since(began)
+	if err != nil || !in.awaitPromise() {
+		for _, s := range slots {
+			s.Cancel(true)
+		}
+		return nil
+	}
+	isBehind := slices.Contains(verdicts, jobhost.Behind)
+	in.noteCheck(took, isBehind)
+	again = in.carryOut(slots, verdicts)
+	switch {
+	case len(again) > 0 && isBehind:
+		in.awaitPoll()
+	case len(again) > 0:
+		<-timer.After(checkInterval)
+	case len(slots) > 1: // several transactions record at a time, so nobody waits for a single job
+		<-timer.After(min(3*took, checkInterval) - took)
+	}
+	return again
 }
 
 func (in *intake) check(slots []*reservation) ([]jobhost.Verdict, error) {
@@ -411,13 +456,14 @@ func (in *intake) awaitPoll() {
 }
 
 // carryOut is step 4. It returns the jobs to check again.
-func (in *intake) carryOut(slots []*reservation, verdicts []jobhost.Verdict) (behind []*reservation) {
+func (in *intake) carryOut(slots []*reservation, verdicts []jobhost.Verdict) (again []*reservation) {
 	var releasing sync.WaitGroup // so that they share a commit
 	defer releasing.Wait()
 	for i, s := range slots {
 		s.checks++
 		in.run.mu.Lock()
-		isVoid, isStopping, canClaim := s.isVoid, in.isStopping(), in.run.emptySlots() > in.sealed
+		isVoid, isStopping := s.isVoid, in.isStopping()
+		canClaim, isOverbooked := in.claimableSlots() > 0, in.overbooking() > 0
 		in.run.mu.Unlock()
 		switch verdict := verdicts[i]; {
 		case isVoid, verdict == jobhost.Gone:
@@ -426,15 +472,17 @@ func (in *intake) carryOut(slots []*reservation, verdicts []jobhost.Verdict) (be
 		case isStopping:
 		case verdict == jobhost.Start && in.start(s):
 			continue
-		case verdict == jobhost.Behind && canClaim && s.checks < maxChecks:
-			behind = append(behind, s)
-			continue
-		case verdict == jobhost.Behind && canClaim: // claims don't get what waits
-			in.rest()
+		case verdict == jobhost.GiveBack:
+		case isOverbooked, verdict == jobhost.Behind && canClaim:
+			if s.checks < maxChecks {
+				again = append(again, s)
+				continue
+			}
+			in.rest() // waiting does not help
 		}
 		releasing.Go(func() { in.giveBack(s) })
 	}
-	return behind
+	return again
 }
 
 // start reports false if claims have taken the slot, or if another job must run alone.

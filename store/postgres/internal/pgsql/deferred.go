@@ -34,7 +34,7 @@ func (t *Texts) DeferredInsert(insert deferred.Insert) *Statement {
 		st.changes[checks+i].role = conditional
 	}
 	made := t.writes(st.changes)
-	st.Text, st.Planning = made.sql, made.planning
+	st.Text, st.Planning, st.restoring = made.sql, made.planning, made.restoring
 	return st
 }
 
@@ -74,7 +74,19 @@ func (b *builder) check(s shape) string {
 
 // assertion returns a condition that is true, or fails the statement.
 func assertion(expectations []string) string {
-	return fmt.Sprintf("pg_catalog.current_setting(CASE WHEN %s THEN 'lock_timeout' ELSE '%s' END) IS NOT NULL", strings.Join(expectations, " AND "), WrongAssumption)
+	return "pg_catalog.current_setting(CASE WHEN " + strings.Join(expectations, " AND ") + assertionEnd
+}
+
+const assertionEnd = " THEN 'lock_timeout' ELSE '" + WrongAssumption + "' END) IS NOT NULL"
+
+// restoringAssertion returns the form of a statement whose assertion also restores the planner's settings, or "" if it
+// has none. By the time that runs, the statement has its plan.
+func restoringAssertion(sql string, p Planning) string {
+	before, after, found := strings.Cut(sql, assertionEnd)
+	if !found || p == AnyPlan {
+		return ""
+	}
+	return before + assertionEnd + " AND pg_catalog.num_nulls(" + PlannerSettings[p].Restore + ") = 0" + after
 }
 
 // verdict returns the part of a WITH clause that decides a deferred insert with an exception.

@@ -62,7 +62,7 @@ func (t *Texts) Merge(first, second *Statement) bool {
 	first.changes = append(first.changes, second.changes...)
 	first.Args = append(first.Args, second.Args...)
 	made := t.writes(first.changes)
-	first.Text, first.Planning = made.sql, made.planning
+	first.Text, first.Planning, first.restoring = made.sql, made.planning, made.restoring
 	if second.Types != nil {
 		first.Types = second.Types
 		first.OnRow = second.OnRow
