@@ -15,12 +15,12 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// ourLife is a service of package app, as the guides teach it.
+// ourLife is a service of package app, as the guides teach it, with its defaults.
 type ourLife struct {
 	clock countersign.Clock // nil is the server's
 }
 
-var lifeInvoice = occurrence.Define[lifeJob](lifeJob{}.Kind(), occurrence.JobOptions{Concurrency: lifeHandlers})
+var lifeInvoice = occurrence.Define[lifeJob](lifeJob{}.Kind(), occurrence.JobOptions{})
 
 func (ourLife) migrate(b *testing.B, pool *pgxpool.Pool) {
 	must(b, postgres.Migrate(b.Context(), pool, nil))
@@ -29,7 +29,7 @@ func (ourLife) migrate(b *testing.B, pool *pgxpool.Pool) {
 func (s ourLife) start(b *testing.B, pool *pgxpool.Pool, l load, work func(lifeJob)) lifeService {
 	db, err := postgres.New(b.Context(), pool, &postgres.Options{Clock: s.clock})
 	must(b, err)
-	options := app.Options{Keep: l.keep, Logger: quiet, Worker: occurrence.WorkerOptions{Concurrency: lifeHandlers}}
+	options := app.Options{Keep: l.keep, Logger: quiet}
 	if l.hasIDs {
 		options.Retention.JobIDs = l.keep // River forgets a unique job with its row, too
 	}

@@ -20,7 +20,7 @@ import (
 
 const (
 	lifeRate        = 300 // messages a second, in the steady loads
-	lifeHandlers    = 100
+	lifeHandlers    = 100 // of the peers
 	lifeConnections = 24
 	largestBacklog  = 2000 // at which the callers wait for the worker, in a load without a rate
 

@@ -244,6 +244,32 @@ func TestLeasedAndClaimedJobsKeepTheWorkersConcurrency(t *testing.T) {
 	})
 }
 
+func TestQuickHandlersLetTheWorkerOverbookButNotExceedItsSlots(t *testing.T) {
+	inIntakePod(t, intakeSetup{worker: occurrence.WorkerOptions{Concurrency: 4}}, func(p *intakePod) {
+		const quick, slow = 200, 10
+		for i := range quick {
+			p.record(p.mail, p.db, fmt.Sprint(i), 0)
+			synctest.Wait()
+		}
+		require.NoError(p, p.db.InTx(p.Context(), func(ctx context.Context, tx *memory.Tx) error {
+			for range slow {
+				recorded, err := p.mail.Record(ctx, tx, time.Second, nil)
+				require.NoError(p, err)
+				job, err := tx.ReadOccurrence(ctx, occurrence.ReadOccurrence{ID: recorded.ID})
+				require.NoError(p, err)
+				assert.Equal(p, occurrence.InProgress, job.State)
+			}
+			return nil
+		}))
+		time.Sleep(5 * time.Second)
+		require.Len(p, p.runs(), quick+slow)
+		assert.Equal(p, 4, p.maxRuns)
+		for _, job := range p.runs() {
+			assert.Equal(p, 1, job.Attempt)
+		}
+	})
+}
+
 func TestLongTransactionDoesNotUseUpTheLease(t *testing.T) {
 	inIntakePod(t, intakeSetup{worker: occurrence.WorkerOptions{Lease: time.Second}}, func(p *intakePod) {
 		require.NoError(p, p.db.Atomically(p.Context(), func(ctx context.Context, tx store.Backend) error {

@@ -45,6 +45,9 @@ type leasingBooks struct {
 func (w *world) runLeasing(ctx context.Context) {
 	ctx, w.giveUp = context.WithCancel(ctx)
 	b := &leasingBooks{world: w, isHeld: map[string]bool{}, isSent: map[string]bool{}, begun: map[occurrence.Lease]bool{}}
+	if err := engine.Initialise(ctx, w.db.Store); err != nil { // as a migration does
+		w.fail("%v", err)
+	}
 	var pods, senders sync.WaitGroup
 	for n := range leasingPods {
 		senders.Add(1)
