@@ -23,7 +23,7 @@ func ExampleService_NewWorker() {
 		return nil
 	}
 
-	Encode := occurrence.Define[string]("encode", occurrence.JobOptions{Concurrency: occurrence.Unlimited, Timeout: time.Hour})
+	Encode := occurrence.Define[string]("encode", occurrence.JobOptions{Timeout: time.Hour})
 	service := app.New(db, app.Options{Keep: 30 * 24 * time.Hour})
 	encoders := service.NewWorker(occurrence.WorkerOptions{Concurrency: 2}) // in each process
 	Encode.Handle(encoders, encode)

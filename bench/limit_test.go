@@ -77,7 +77,7 @@ func openStores(b *testing.B, kind string, n int) (stores []ours.Backend) {
 
 // workBacklog returns a turn that records a backlog, and measures how fast a worker on each store handles it.
 func workBacklog(b *testing.B, stores []ours.Backend, jobs int, hasKeys bool, limits ...*occurrence.Limit) turn {
-	kind := occurrence.Define[int]("job", occurrence.JobOptions{Concurrency: 1_000, Limits: limits})
+	kind := occurrence.Define[int]("job", occurrence.JobOptions{Limits: limits})
 	must(b, occurrence.Configure(b.Context(), stores[0], occurrence.ConfigureTrigger{Trigger: "job"}))
 	recorded := 0
 	return func() float64 {

@@ -57,7 +57,7 @@ const invoiceKind = "send-invoice"
 func (invoice) Kind() string { return invoiceKind }
 
 // River has no limit for all workers together, so ours is out of reach.
-var sendInvoice = occurrence.Define[invoice](invoiceKind, occurrence.JobOptions{Concurrency: 10_000})
+var sendInvoice = occurrence.Define[invoice](invoiceKind, occurrence.JobOptions{})
 
 // A shopTx is a transaction of any backend.
 type shopTx interface {

@@ -1,6 +1,7 @@
 package occurrence
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -12,6 +13,9 @@ import (
 
 // A running handler takes one of the worker's places. The jobs of one kind can take all of them, and hang. So a worker with the default
 // concurrency has a few extra places for its other kinds. A kind is a trigger in all queues: flows and compensations are kinds too.
+//
+// A worker with a chosen concurrency never exceeds it. Above the default, it keeps a few spare places from each kind that has no
+// limit. Once such a kind holds all the others, the ordinary places count as taken, and the spare ones are the extra places.
 //
 // # Steps
 //
@@ -48,10 +52,58 @@ const (
 	extraPlace
 )
 
+// The shares count the places that the tasks of a run hold. run.mu guards them.
+type shares struct {
+	ordinary int // the worker's concurrency
+	most     int // of ordinary and extra places together
+	extra    int
+	spare    int
+
+	taken  [extraPlace + 1]int
+	heldBy map[string]int // the ordinary places of each kind that has no limit; nil without spare places
+}
+
+// newShares is for a worker's claim, and the concurrency in its options.
+func newShares(claim ClaimOccurrences, concurrency int) shares {
+	if concurrency == 0 {
+		return shares{ordinary: DefaultConcurrency, most: DefaultConcurrency + extraPlaces, extra: extraPlaces}
+	}
+	s := shares{ordinary: concurrency, most: concurrency}
+	spare := min(extraPlaces, len(claim.Triggers)-1, concurrency-DefaultConcurrency)
+	for kind, d := range claim.Definitions {
+		if spare > 0 && cmp.Or(d.LiveLeases, Unlimited) == Unlimited {
+			if s.heldBy == nil {
+				s.heldBy, s.spare, s.extra = map[string]int{}, spare, spare
+			}
+			s.heldBy[kind] = 0
+		}
+	}
+	return s
+}
+
+// add counts a task that takes its place, or with -1 one that leaves it.
+func (s *shares) add(t *task, n int) {
+	s.taken[t.place] += n
+	if _, isCounted := s.heldBy[t.Trigger]; isCounted && t.place == ordinaryPlace {
+		s.heldBy[t.Trigger] += n
+	}
+}
+
+func (s *shares) freeInAll() int { return s.most - s.taken[ordinaryPlace] - s.taken[extraPlace] }
+
+// freeOrdinary returns how many ordinary places can be filled with jobs of any kind.
+func (s *shares) freeOrdinary() int {
+	free := min(s.ordinary-s.taken[ordinaryPlace], s.freeInAll())
+	for _, held := range s.heldBy {
+		free = min(free, s.ordinary-s.spare-held)
+	}
+	return free
+}
+
+func (s *shares) hasExtraPlace() bool { return s.taken[extraPlace] < s.extra && s.freeInAll() > 0 }
+
 // A crowding is the state of the steps above. Only the goroutine that claims uses it.
 type crowding struct {
-	extraPlaces int // 0 if the user has chosen the concurrency
-
 	isFull    bool      // the last ordinary claim has left no place free
 	fullSince time.Time // since when all of them have
 	takenAt   time.Time // that time, or when an extra place was last taken
@@ -136,7 +188,7 @@ func (r *run) countPlaces() (held map[string]int, hasExtraPlace bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	isStoreBehind := len(r.tasks) >= mostSettled+r.o.Concurrency
-	if r.taken[ordinaryPlace] < r.o.Concurrency || isStoreBehind {
+	if r.shares.freeOrdinary() > 0 || isStoreBehind {
 		return nil, false
 	}
 	held = map[string]int{}
@@ -153,7 +205,7 @@ func (r *run) countPlaces() (held map[string]int, hasExtraPlace bool) {
 	if 2*slow < r.o.Concurrency {
 		return nil, false
 	}
-	return held, r.taken[extraPlace] < r.crowding.extraPlaces
+	return held, r.shares.hasExtraPlace()
 }
 
 // claimExtra is the claim of step 2.

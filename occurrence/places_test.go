@@ -195,6 +195,27 @@ func TestBacklogWhoseJobsTimeOutOneAfterAnotherStopsNoOtherKind(t *testing.T) {
 	}
 }
 
+func TestKindWithoutALimitLeavesPlacesOfALargeWorkerToOtherKinds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCrowd(t, 50)
+		for _, kind := range []string{"export", "hook", "payout"} {
+			occurrence.Define[time.Duration](kind, occurrence.JobOptions{}).Handle(c.worker, c.handle)
+		}
+		c.run(func() {
+			c.add("hook", 30, time.Minute)
+			c.add("export", 30, time.Minute)
+			c.expectRunning(time.Second, map[string]int{"hook": 30, "export": 20}, "two kinds can fill the worker")
+			time.Sleep(5 * time.Minute)
+			c.add("hook", 100, hangs)
+			c.expectRunning(time.Second, map[string]int{"hook": 48}, "one kind can't")
+			c.add("export", 5, hangs)
+			c.add("payout", 5, time.Millisecond)
+			c.expectRunning(5*time.Second, map[string]int{"hook": 48, "export": 1}, "beside the kind that hangs")
+			c.after(0, func() { assert.Equal(t, 5, c.started["payout"]) })
+		})
+	})
+}
+
 func TestShortJobsBesideThoseThatHangCauseFewExtraClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCrowd(t, 0, "hook", "payout")

@@ -17,7 +17,7 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-var sendMail = occurrence.Define[int]("send-mail", occurrence.JobOptions{Concurrency: occurrence.Unlimited})
+var sendMail = occurrence.Define[int]("send-mail", occurrence.JobOptions{})
 
 // A shopTx is a transaction of any backend.
 type shopTx interface {

@@ -43,7 +43,7 @@ func newService(f *fleet, db store.Backend, publisher relay.Publisher) *app.Serv
 }
 
 func defineUnlimited(name string) *occurrence.Job[item] {
-	return occurrence.Define[item](name, occurrence.JobOptions{Concurrency: occurrence.Unlimited})
+	return occurrence.Define[item](name, occurrence.JobOptions{})
 }
 
 // defineLimited returns a job kind whose limit is above the slots of the largest fleet.
@@ -54,7 +54,7 @@ func defineLimited(name string) *occurrence.Job[item] {
 // definePerKey returns a job kind with a limit for each of 100 keys, which is never full.
 func definePerKey(name string) *occurrence.Job[item] {
 	limit := occurrence.NewLimit("customer", occurrence.LimitOptions{Concurrency: 1_000, PerKey: true})
-	kind := occurrence.Define[item](name, occurrence.JobOptions{Concurrency: occurrence.Unlimited, Limits: []*occurrence.Limit{limit}})
+	kind := occurrence.Define[item](name, occurrence.JobOptions{Limits: []*occurrence.Limit{limit}})
 	return kind.WithLimitKey(func(it item) string { return fmt.Sprint(it.Number % 100) })
 }
 
@@ -81,7 +81,7 @@ func jobPod(count int, define func(name string) *occurrence.Job[item]) func(*fle
 // flowPod runs flows of one step.
 func flowPod(f *fleet, db store.Backend) pod {
 	service := newService(f, db, nil)
-	kind := flow.Define[item, int]("flow", flow.Options{Concurrency: occurrence.Unlimited})
+	kind := flow.Define[item, int]("flow", flow.Options{})
 	kind.Handle(service.Worker, func(run *flow.Run, it item) (int, error) {
 		return flow.Step(run, "work", func(context.Context, string) (int, error) { return it.Number, f.handle(it) })
 	})

@@ -36,7 +36,7 @@ var limitsCommand = command{
 
 func limiting(o *options, f *flag.FlagSet) {
 	acting(o, f)
-	f.Func("concurrency", "let this `number` of jobs run at the same time, over all workers; a job kind can also be unlimited", o.setConcurrency)
+	f.Func("concurrency", "let this `number` of jobs run at the same time, over all workers; a job kind has this limit in one tenant, and can also be unlimited", o.setConcurrency)
 	f.Func("rate", "let jobs begin at this `rate` at most, as in 10/s, 100/m, 500/15m or 2000/d; none removes the limit", o.setRate)
 	f.IntVar(&o.rateLimit.Burst, "burst", 0, "with -rate: so many jobs can begin at once after a pause; 0 spreads them over the period")
 	f.BoolVar(&o.resetLimits, "reset", false, "end the overrides, and let both limits follow the code again; if a tenant has its own, that takes a second reset")

@@ -10,7 +10,7 @@ const [command, ...values] = process.argv.slice(2);
 if (command === "work") {
   const slots = Number(values[0] ?? concurrency);
   const worker = new Worker({ url: process.env.COUNTERSIGN_URL, token: process.env.COUNTERSIGN_TOKEN, concurrency: slots });
-  worker.job("job", async (job) => report(job.payload.number), { concurrency: slots });
+  worker.job("job", async (job) => report(job.payload.number));
   await worker.run();
 } else {
   await recordOrders((client, number) => insertJob(client, "job", { number }), ...values.map(Number));

@@ -240,11 +240,11 @@ def test_a_worker_claims_what_it_can_begin(server: Server, kind: str) -> None:
         assert {server.ended(kind, id).state for id in ids} == {"completed"}
 
 
-def test_an_unlimited_kind_runs_more_than_32_jobs(server: Server, kind: str) -> None:
+def test_a_kind_has_no_limit_by_default(server: Server, kind: str) -> None:
     worker = Worker(server.url, token=TOKEN, concurrency=40)
     all_running = threading.Barrier(41)
 
-    @worker.job(kind, concurrency=countersign.UNLIMITED)
+    @worker.job(kind)
     def handle(_: Job) -> None:
         all_running.wait(HANG)
 

@@ -44,14 +44,14 @@ export type Handler<Payload = unknown> = (job: Job<Payload>, context: { readonly
  */
 export type Around = (job: Job, next: () => Promise<void>) => unknown;
 
-/** The `concurrency` of a job kind whose throughput grows with its workers. Each worker still has its own limit. */
+/** The default `concurrency` of a job kind, which is no limit. Each worker still has its own limit. */
 export const UNLIMITED = 1_000_000;
 
 /** The options of a job kind. All but `timeoutMs` and `retryDelayMs` are stored, and bind the other workers too. */
 export interface JobOptions {
   /** After so many failed attempts, the job is quarantined. The default is 10. */
   attempts?: number | undefined;
-  /** How many jobs of the kind can run at the same time for each tenant, or {@link UNLIMITED}. The default is 32. */
+  /** How many jobs of the kind can run at the same time for each tenant. The default is {@link UNLIMITED}. */
   concurrency?: number | undefined;
   /** When the handler's signal is aborted. If it ignores that, the attempt fails ten seconds later. The default is that of the worker. */
   timeoutMs?: number | undefined;

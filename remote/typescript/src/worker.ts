@@ -14,7 +14,7 @@ import { stopAtSignal } from "./signals.js";
 
 export interface WorkerOptions extends ConnectionOptions {
   /**
-   * How many handlers this worker runs at the same time. The default is 32. Each kind has a limit in each queue, too.
+   * How many handlers this worker runs at the same time. The default is 32.
    */
   concurrency?: number | undefined;
   /**

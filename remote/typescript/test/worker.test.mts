@@ -4,7 +4,7 @@ import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fromBinary } from "@bufbuild/protobuf";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
-import { Discard, type Job, Never, NewJob, NotYet, Snooze, Throttled, UNLIMITED } from "countersign-client";
+import { Discard, type Job, Never, NewJob, NotYet, Snooze, Throttled } from "countersign-client";
 import { ReleaseOccurrenceRequestSchema } from "countersign-client/proto";
 import { pino } from "pino";
 import winston from "winston";
@@ -52,12 +52,12 @@ describe("a worker", { concurrency: true }, () => {
     assert(proxy.count("CompleteOccurrences") <= 9);
   });
 
-  it("runs more than 32 jobs of an unlimited kind", async (t) => {
+  it("gives a kind no limit by default", async (t) => {
     const kind = newKind();
     await Promise.all(Array.from({ length: 40 }, () => client.record(kind, 1)));
     const end = gate();
     let begun = 0;
-    startWorker(t, { url, concurrency: 40 }, kind, () => (begun++, end.opened), { concurrency: UNLIMITED });
+    startWorker(t, { url, concurrency: 40 }, kind, () => (begun++, end.opened));
     await eventually(() => begun === 40);
     end.open();
   });

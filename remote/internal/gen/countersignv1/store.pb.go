@@ -1770,7 +1770,7 @@ type Definition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// After so many failed attempts a job is quarantined. The default is 10.
 	Attempts int32 `protobuf:"varint,1,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	// How many jobs of a queue can run at the same time. The default is 32. The maximum, 1,000,000, means unlimited.
+	// How many jobs of a queue can run at the same time. The default, 0, and the maximum, 1,000,000, mean no limit.
 	Concurrency int32 `protobuf:"varint,2,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
 	// How often the jobs of a queue can begin.
 	RateLimit *RateLimit `protobuf:"bytes,3,opt,name=rate_limit,json=rateLimit,proto3" json:"rate_limit,omitempty"`

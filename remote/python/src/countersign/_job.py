@@ -15,7 +15,7 @@ from .v1 import store_pb as pb
 Payload_co = TypeVar("Payload_co", covariant=True, default=Any)
 
 UNLIMITED: Final = 1_000_000
-"""The `concurrency` of a job kind whose throughput grows with its workers. Each worker still has its own limit."""
+"""The default `concurrency` of a job kind, which is no limit. Each worker still has its own limit."""
 
 
 @dataclass(frozen=True)

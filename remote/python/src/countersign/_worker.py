@@ -88,7 +88,7 @@ class Worker:
 
         All options but `timeout` and `retry_delay` are stored, and bind the other workers too. `concurrency` and
         `rate_limit` hold for each tenant separately, so use `limits` for a quota that all tenants share. Without
-        `limits`, the kind keeps its stored ones, and `[]` removes them. `concurrency` is 32 by default, and can be
+        `limits`, the kind keeps its stored ones, and `[]` removes them. By default, `concurrency` is
         `UNLIMITED`. `schedule` is a cron expression, which stays stored until you pass `False`. `retry_delay` is the
         wait after a failed attempt, or a function that gets the attempt's number.
         """
@@ -100,7 +100,7 @@ class Worker:
         if schedule is not None and schedule is not False and not (isinstance(schedule, str) and schedule):
             raise ValueError(f"schedule must be a cron expression, or False to remove the stored one, not {schedule!r}")
         definition = pb.Definition(attempts=count("attempts", attempts))
-        if concurrency is not None:  # the server warns about its default only if nobody has chosen it
+        if concurrency is not None:
             definition.concurrency = count("concurrency", concurrency)
         definition.rate_limit = encode_rate(rate_limit)
 

@@ -1302,7 +1302,7 @@ class Definition(Message[_DefinitionFields]):
             int32 attempts = 1;
             ```
         concurrency:
-            How many jobs of a queue can run at the same time. The default is 32. The maximum, 1,000,000, means unlimited.
+            How many jobs of a queue can run at the same time. The default, 0, and the maximum, 1,000,000, mean no limit.
 
             ```proto
             int32 concurrency = 2;

@@ -1004,7 +1004,7 @@ export type Definition = Message<"countersign.v1.Definition"> & {
   attempts: number;
 
   /**
-   * How many jobs of a queue can run at the same time. The default is 32. The maximum, 1,000,000, means unlimited.
+   * How many jobs of a queue can run at the same time. The default, 0, and the maximum, 1,000,000, mean no limit.
    *
    * @generated from field: int32 concurrency = 2;
    */
