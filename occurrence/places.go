@@ -210,6 +210,10 @@ func (r *run) countPlaces() (held map[string]int, hasExtraPlace bool) {
 
 // claimExtra is the claim of step 2.
 func (r *run) claimExtra(ctx context.Context, kinds []string) (found bool, err error) {
+	if !r.holdExtraPlace(1) {
+		return false, nil
+	}
+	defer r.holdExtraPlace(-1)
 	req := r.claim
 	req.Triggers = kinds
 	req.Max = 1
@@ -222,6 +226,18 @@ func (r *run) claimExtra(ctx context.Context, kinds []string) (found bool, err e
 		return found, nil
 	}
 	return found, err
+}
+
+// holdExtraPlace keeps the [intake] from the place for which a claim is under way, and with -1 ends that. It reports false if
+// the place is gone.
+func (r *run) holdExtraPlace(n int) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if n > 0 && !r.shares.hasExtraPlace() {
+		return false
+	}
+	r.shares.taken[extraPlace] += n
+	return true
 }
 
 // warnIfJobsWait names the kind that holds most places. If the store can't tell whether jobs wait, as a remote one, it assumes so.

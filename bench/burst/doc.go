@@ -5,8 +5,8 @@
 // Two pods run in this process. Each has its own connection pool, store, worker and relay. bench/README.md has
 // the figures, and "make bench PARTS=burst" fills the tables.
 //
-// A pool has 20 connections on Postgres, and the driver's default of 100 on MongoDB. The job kind's Concurrency is
-// Unlimited. As with net/http, a request has no deadline, but its context ends when its client leaves. The clients run
+// A pool has 20 connections on Postgres, and the driver's default of 100 on MongoDB. The job kind has no
+// limit. As with net/http, a request has no deadline, but its context ends when its client leaves. The clients run
 // on the same two cores.
 //
 // The capacity is what 32 callers in each pod get in a few seconds if each waits for its answer. The worker and the

@@ -254,6 +254,33 @@ def test_a_kind_has_no_limit_by_default(server: Server, kind: str) -> None:
         all_running.wait(HANG)
 
 
+def test_a_kind_that_hangs_leaves_a_slot_to_another(server: Server, kind: str) -> None:
+    worker = Worker(server.url, token=TOKEN)
+    hanging = threading.Semaphore(0)
+    others = threading.Semaphore(0)
+    end = threading.Event()
+
+    @worker.job(kind)
+    def hang(_: Job) -> None:
+        hanging.release()
+        end.wait()
+
+    @worker.job(f"{kind}-other")
+    def other(_: Job) -> None:
+        others.release()
+
+    for _ in range(33):
+        server.client.record(kind, 1)
+    with working(worker):
+        try:
+            assert all(hanging.acquire(timeout=HANG) for _ in range(31))
+            for _ in range(2):
+                server.client.record(f"{kind}-other", 1)
+                assert others.acquire(timeout=HANG)
+        finally:
+            end.set()
+
+
 def test_a_handler_that_blocks_the_event_loop_keeps_its_lease(server: Server, kind: str) -> None:
     worker = Worker(server.url, token=TOKEN, lease=3)
     go_on = threading.Event()

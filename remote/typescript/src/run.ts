@@ -8,11 +8,13 @@ import { Recovery } from "./recovery.js";
 import { storeSchedules } from "./schedules.js";
 import type { Settings } from "./settings.js";
 import { Settler } from "./settler.js";
+import { Shares } from "./shares.js";
 import { Task } from "./task.js";
 import { backoffMs, Changes, now, sleep, toDuration } from "./time.js";
 
 const mostJobs = 1_000; // of one claim, and of the outcomes that wait to be stored
 const claimWaitMs = 10_000;
+const sparePauseMs = 1_000; // after a claim for a spare slot has found nothing
 const unmarkedMs = 60_000; // for which claims are not marked as attended after a server has turned the mark down
 const patienceMs = 6_000; // for a stream, and for the last outcomes; it outlasts one request that gets no reply
 
@@ -38,6 +40,9 @@ export class Run {
   readonly settler: Settler;
   readonly #recovery = new Recovery(this);
   readonly #closing = new AbortController();
+  readonly #shares: Shares;
+  /** When to claim for a spare slot again. */
+  #spareAt = 0;
   #isConnected = false;
   #hasBegun = false;
   #unmarkedUntil = 0;
@@ -47,6 +52,7 @@ export class Run {
 
   constructor(readonly settings: Settings, readonly stopping: AbortSignal) {
     setMaxListeners(0, stopping, this.#closing.signal); // each call adds one while it lasts
+    this.#shares = new Shares(settings, this.running);
     this.settler = new Settler(settings.connection, this.#closing.signal);
     stopping.addEventListener("abort", () => {
       this.changes.notify();
@@ -97,18 +103,29 @@ export class Run {
   async #step(): Promise<void> {
     const { attendance, stopping } = this;
     const { concurrency } = this.settings;
-    const room = () => Math.min(concurrency - this.running.size, concurrency + mostJobs - this.tasks.size, mostJobs);
+    const free = () => Math.min(concurrency - this.running.size, concurrency + mostJobs - this.tasks.size, mostJobs);
+    const room = () => this.#shares.room(free());
+    const canClaim = () => room() > 0 || (free() > 0 && now() >= this.#spareAt);
     const isAttended = () => attendance.isTrusted && !attendance.error;
     const isOver = () => stopping.aborted || attendance.error instanceof RefusedError;
     if (!this.#isConnected) return this.#connect();
     if (now() >= this.#recovery.dueAt) return this.#recovery.look(stopping);
-    await this.changes.until(() => isOver() || (isAttended() && room() > 0), Math.min(this.#recovery.dueAt - now(), patienceMs));
+    const spareInMs = isAttended() && now() < this.#spareAt ? this.#spareAt - now() : Infinity;
+    await this.changes.until(() => isOver() || (isAttended() && canClaim()), Math.min(this.#recovery.dueAt - now(), spareInMs, patienceMs));
     await nextTurn(); // handlers that end together make room together
     if (!isAttended() && !stopping.aborted) throw attendance.error ?? new RetryableError("the stream has no message yet");
-    if (isOver() || room() <= 0 || now() >= this.#recovery.dueAt) return;
+    if (isOver() || !canClaim() || now() >= this.#recovery.dueAt) return;
     const atRisk = [...this.tasks].filter(({ lease }) => lease.isAtRisk(attendance.termBeganAt ?? 0));
     if (atRisk.length > 0) await Promise.all(atRisk.map(({ lease }) => lease.renew(stopping)));
-    else await this.#claimJobs(room());
+    else if (room() > 0) await this.#claimJobs(room(), [...this.settings.kinds.keys()], claimWaitMs);
+    else await this.#claimSpareSlot();
+  }
+
+  /** Does not wait for a job, because an ordinary claim may soon have room. */
+  async #claimSpareSlot(): Promise<void> {
+    this.#spareAt = now() + sparePauseMs;
+    const kinds = this.#shares.idleKinds();
+    if (kinds.length > 0 && (await this.#claimJobs(1, kinds, 1)) > 0) this.#spareAt = 0;
   }
 
   async #connect(): Promise<void> {
@@ -123,13 +140,14 @@ export class Run {
     else this.attendance.termBeganAt = now();
   }
 
-  async #claimJobs(max: number): Promise<void> {
+  /** Returns how many jobs it has got. */
+  async #claimJobs(max: number, triggers: string[], longestWaitMs: number): Promise<number> {
     const { connection, scope, worker, leaseMs, kinds, define } = this.settings;
     const defined = define ? [...kinds] : [];
     const definitions = Object.fromEntries(defined.map(([name, kind]) => [name, kind.definition]));
     const limits = Object.fromEntries(defined.flatMap(([name, { limits: items }]) => (items ? [[name, { items }]] : [])));
-    const waitMs = Math.max(Math.min(this.#recovery.dueAt - now(), claimWaitMs, leaseMs / 3), 1);
-    const what = { scope, triggers: [...kinds.keys()], definitions, limits, hasBegun: this.#hasBegun };
+    const waitMs = Math.max(Math.min(this.#recovery.dueAt - now(), longestWaitMs, leaseMs / 3), 1);
+    const what = { scope, triggers, definitions, limits, hasBegun: this.#hasBegun };
     const process = now() < this.#unmarkedUntil ? "" : this.settings.process;
     const request = { ...what, worker, process, max, lease: toDuration(leaseMs), wait: toDuration(waitMs) };
     this.#claim = new AbortController();
@@ -143,7 +161,7 @@ export class Run {
     // The store has lost the worker's row, as after a restore, which must not stall a live worker.
     if (reply.unattended) {
       this.#unmarkedUntil = now() + unmarkedMs;
-      return;
+      return 0;
     }
     this.#hasBegun = true;
     const leasedAt = Math.min(sentAt + (reply.waited ? durationMs(reply.waited) : 0), now());
@@ -156,6 +174,7 @@ export class Run {
     for (const job of this.#cancelled.splice(0)) this.onCancelled(job);
     for (const task of tasks) void task.work();
     if (tasks.length === 0) await sleep(sentAt + 50 - now(), this.stopping); // a server that stops answers at once
+    return tasks.length;
   }
 
   async #stopHandlers(): Promise<void> {

@@ -4,12 +4,12 @@ import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fromBinary } from "@bufbuild/protobuf";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
-import { Discard, type Job, Never, NewJob, NotYet, Snooze, Throttled } from "countersign-client";
+import { Discard, type Job, Never, NewJob, NotYet, Snooze, Throttled, Worker } from "countersign-client";
 import { ReleaseOccurrenceRequestSchema } from "countersign-client/proto";
 import { pino } from "pino";
 import winston from "winston";
 import { startHttpProxy, startRewritingProxy } from "./proxies.mjs";
-import { eventually, gate, newKind, startServer, tenantToken, workToken } from "./server.mjs";
+import { eventually, gate, newKind, startServer, tenantToken, token, workToken } from "./server.mjs";
 import { aborted, startWorker } from "./workers.mjs";
 
 const { url, client, read, reaches } = await startServer();
@@ -60,6 +60,22 @@ describe("a worker", { concurrency: true }, () => {
     startWorker(t, { url, concurrency: 40 }, kind, () => (begun++, end.opened));
     await eventually(() => begun === 40);
     end.open();
+  });
+
+  it("keeps a slot from a kind that hangs", async (t) => {
+    const [kind, other] = [newKind(), newKind()];
+    await Promise.all(Array.from({ length: 33 }, () => client.record(kind, 1)));
+    const end = gate();
+    let [hanging, others] = [0, 0];
+    const worker = new Worker({ url, token, stopTimeoutMs: 0 }).job(kind, () => (hanging++, end.opened)).job(other, () => void others++);
+    t.after(() => (end.open(), worker.stop()));
+    void worker.run();
+    await eventually(() => hanging >= 31);
+    for (const count of [1, 2]) {
+      await client.record(other, 1);
+      await eventually(() => others === count);
+    }
+    assert.equal(hanging, 31);
   });
 
   it("stores whatever a handler throws", async (t) => {

@@ -47,9 +47,13 @@ func mayBePlain(row *schema.OccurrenceRow) bool {
 
 // purge deletes the plain jobs among some that [pruner.findOldest] has found, and leaves the others.
 func (b *pruneBatch) purge(ctx context.Context, tx driver.Purger, rows []schema.OccurrenceRow) error {
+	isWorthTrying, err := b.sampleIDs(ctx, tx, rows)
+	if err != nil || len(isWorthTrying) == 0 {
+		return err
+	}
 	plain := make(map[string]*schema.OccurrenceRow, len(rows))
 	for i := range rows {
-		if row := &rows[i]; mayBePlain(row) {
+		if row := &rows[i]; isWorthTrying[row.Trigger] && mayBePlain(row) {
 			plain[b.idOf(*row)] = row
 		}
 	}
@@ -80,6 +84,32 @@ func (b *pruneBatch) purge(ctx context.Context, tx driver.Purger, rows []schema.
 	b.deletions = len(b.done)
 	b.hasPurged = true
 	return purgeJobs(ctx, tx, rows, isGone)
+}
+
+// sampleIDs returns the triggers whose first job that may be plain has a generated id. A program's own ids can have the
+// same form, and a purge would then look each of them up in vain.
+func (p *pruner) sampleIDs(ctx context.Context, db driver.Reader, rows []schema.OccurrenceRow) (map[string]bool, error) {
+	samples := table.Find(jobqueue.NumberByID)
+	triggerOf := map[uint64]string{}
+	isSampled := map[string]bool{}
+	for i := range rows {
+		if row := &rows[i]; !isSampled[row.Trigger] && mayBePlain(row) {
+			isSampled[row.Trigger] = true
+			triggerOf[row.Number] = row.Trigger
+			samples.Add(schema.IDRow{Queue: row.Queue, ID: schema.IDOf(p.idOf(*row))})
+		}
+	}
+	if len(triggerOf) == 0 {
+		return nil, nil
+	}
+	err := db.Read(ctx, &samples.Read)
+	isGenerated := map[string]bool{}
+	for id := range samples.Each {
+		if id.IsGenerated {
+			isGenerated[triggerOf[id.Number]] = true
+		}
+	}
+	return isGenerated, err
 }
 
 func (p *pruner) dropJobsWithReceipts(ctx context.Context, db driver.Reader, jobs map[string]*schema.OccurrenceRow) error {
