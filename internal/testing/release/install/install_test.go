@@ -91,15 +91,9 @@ func checkInstallation(t *testing.T, user *machine, modules map[string][]string,
 // checkUpdateOfServerTool runs the manual's command in a module that has the server of release 0.10 as a tool. In that
 // release, the server was a part of the module remote.
 func checkUpdateOfServerTool(t *testing.T, user *machine, root, commit string) {
-	pages, err := filepath.Glob(filepath.Join(root, "docs", "run", "upgrading*.md"))
+	changelog, err := os.ReadFile(filepath.Join(root, "CHANGELOG.md"))
 	require.NoError(t, err)
-	var manual []byte
-	for _, page := range pages {
-		text, err := os.ReadFile(page)
-		require.NoError(t, err)
-		manual = append(manual, text...)
-	}
-	update := regexp.MustCompile("go get [^`\n]*" + regexp.QuoteMeta(serverModule) + "[^`\n]*").Find(manual)
+	update := regexp.MustCompile("go get [^`\n]*" + regexp.QuoteMeta(serverModule) + "[^`\n]*").Find(changelog)
 	require.NotNil(t, update)
 
 	dir := user.newModule(t)
