@@ -111,7 +111,7 @@ func (v converter) testWriteInTheGap(t *testing.T, released peer.Program, layout
 			require.ErrorContains(t, err, strays[0])
 			require.NoError(t, database.Collection(strays[0]).FindOne(ctx, bson.D{}).Err())
 			require.NoError(t, database.Collection(strays[0]).Drop(ctx))
-			v.run(t, "migrate", address(v.Routers[0].Host, database.Name()))
+			require.NoError(t, mongo.Migrate(ctx, client, &mongo.Options{Database: database.Name()}))
 			continue
 		}
 		require.NoError(t, err)
