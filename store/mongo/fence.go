@@ -119,10 +119,11 @@ func (s *Store) countWrites(ctx context.Context) (writes int64, _ error) {
 
 // fenceCollections is the step with the number fencedVersion.
 func fenceCollections(ctx context.Context, s *Store) error {
-	names := []string{"events", "rows"}
+	rows, events := "rows", "events"
 	if s.isSharded() { // the other two are empty, and refuse writes already
-		names = []string{"sharded"}
+		rows, events = "sharded", "sharded"
 	}
+	names := slices.Compact([]string{events, rows})
 	for _, name := range names {
 		if err := s.fence(ctx, s.options.Prefix+name); err != nil {
 			return err
@@ -133,10 +134,7 @@ func fenceCollections(ctx context.Context, s *Store) error {
 			return err
 		}
 	}
-	if s.isSharded() || s.isRouted { // there, the queries of old processes fail for the indexes that they name
-		return nil
-	}
-	return s.plantTripwires(ctx)
+	return s.plantTripwires(ctx, s.options.Prefix+rows, s.options.Prefix+events)
 }
 
 // fence moves the collection of this name, and leaves a fence. Several processes can do so at once, and after a crash:

@@ -19,20 +19,19 @@ var formerLeases = &driver.Table{Name: "relay_leases"}
 // takes it for damage, looks for the cause, and reports the schema's version.
 //
 // The queues of tenants get none, because an erasure would leave their names there.
-func (s *Store) plantTripwires(ctx context.Context) error {
+func (s *Store) plantTripwires(ctx context.Context, rows, events string) error {
 	db := s.Database()
-	rows, events := s.options.Prefix+"rows", s.options.Prefix+"events"
 	queues := &driver.Table{Name: "queues"}
 	type tripwire struct{ collection, field, place string }
 	all := []tripwire{
 		{rows, "_id", placeOf(queues, int64(math.MaxInt64))},
 		{events, indexField(1), placeOf(formerLeases, int64(1))}, // by the time
 	}
-	eventStores, err := s.listValues(ctx, "queues", "_id", "event_store")
+	eventStores, err := s.listValues(ctx, rows, "queues", "_id", "event_store")
 	if err != nil {
 		return err
 	}
-	pendingKinds, err := s.listValues(ctx, "outbox", indexField(0), "kind")
+	pendingKinds, err := s.listValues(ctx, rows, "outbox", indexField(0), "kind")
 	if err != nil {
 		return err
 	}
@@ -55,9 +54,9 @@ func (s *Store) plantTripwires(ctx context.Context) error {
 }
 
 // listValues returns the distinct texts in a column of the moved rows that a table has in the index of a field.
-func (s *Store) listValues(ctx context.Context, table, field, column string) (values []string, _ error) {
+func (s *Store) listValues(ctx context.Context, rows, table, field, column string) (values []string, _ error) {
 	newest := options.Collection().SetReadConcern(readconcern.Majority())
-	moved := s.Database().Collection(s.options.Prefix+"rows"+movedSuffix, newest)
+	moved := s.Database().Collection(rows+movedSuffix, newest)
 	first := placeOf(&driver.Table{Name: table})
 	err := moved.Distinct(ctx, column, bson.M{field: span{low: first, high: beyond(first)}.filter()}).Decode(&values)
 	return values, err
