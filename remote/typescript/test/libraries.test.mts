@@ -39,7 +39,7 @@ describe("an adapter", () => {
   const readme = readFileSync(new URL("../README.md", import.meta.url), "utf8");
   const source = readFileSync(new URL("../test/libraries.test.mts", import.meta.url), "utf8");
   const payload = { text: "$1 ? :name", id: 2n ** 63n };
-  const options = { runAt: new Date("2100-01-02T03:04:05.678Z"), priority: -3, orderKey: "o", uniqueKey: "u", limitKey: "l", dataSubject: "d", tenant: "eu" };
+  const options = { runAt: new Date("2100-01-02T03:04:05.678Z"), priority: -3, orderKey: "o", uniqueKey: "u", limitKey: "l", dataSubject: "d", meta: { request: "r 7" }, tenant: "eu" };
 
   for (const [library, transact] of Object.entries(transactions)) {
     it(`inserts in a transaction of ${library}, as the README says`, async () => {
