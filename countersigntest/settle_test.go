@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign/app"
@@ -82,14 +83,16 @@ func TestSettleNamesWorkThatNeverEnds(t *testing.T) {
 		countersigntest.Settle(t, service)
 	}), `does not settle: jobs of kind "again" have run 2000 times`)
 
-	assert.Contains(t, failures(t, func(t testing.TB) {
-		db := countersigntest.Memory(t).Open()
-		echo := func(ctx context.Context, _ relay.Publication) error {
-			return relay.Send(ctx, db, relay.Message{Kind: "echo"})
-		}
-		require.NoError(t, echo(t.Context(), relay.Publication{}))
-		countersigntest.Settle(t, quietService(db, echo))
-	}), `does not settle: outbox messages of kind "echo"`)
+	synctest.Test(t, func(t *testing.T) { // a relay pauses before each settlement
+		assert.Contains(t, failures(t, func(t testing.TB) {
+			db := countersigntest.Memory(t).Open()
+			echo := func(ctx context.Context, _ relay.Publication) error {
+				return relay.Send(ctx, db, relay.Message{Kind: "echo"})
+			}
+			require.NoError(t, echo(t.Context(), relay.Publication{}))
+			countersigntest.Settle(t, quietService(db, echo))
+		}), `does not settle: outbox messages of kind "echo"`)
+	})
 }
 
 func TestSettleRefusesMistakes(t *testing.T) {
