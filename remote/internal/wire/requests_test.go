@@ -110,6 +110,7 @@ func TestEachFieldOfARequestArrives(t *testing.T) {
 	assert.ElementsMatch(t, []string{
 		"CancelOccurrence.Operator", "RetryQuarantined.Operator", // from the credentials
 		"Record.id_is_random", "RecordOccurrencesRequest.cause", "RecordOccurrencesRequest.trace", // from the context
+		"Record.meta",                                                         // see TestMetaCrossesTheServer in package client
 		"GetOccurrenceRequest.trigger", "GetOccurrenceRequest.idempotency_id", // for other languages
 		"RecordOccurrences.IsBulk",                   // a server takes no larger batches
 		"AppendEventsRequest.violations_in_response", // from the protocol
@@ -128,7 +129,7 @@ func TestTheSingleRecordKeepsEachFieldInItsBatch(t *testing.T) {
 	single := &pb.RecordOccurrenceRequest{
 		Trigger: "t", IdempotencyId: "i", Payload: "1", Kind: "k", NotBefore: timestamppb.New(lastTime), Delay: second, Priority: 2, OrderKey: "o",
 		UniqueKey: "u", Replace: true, MaxDelay: durationpb.New(time.Hour), IdIsRandom: true, LimitKey: "l", DataSubject: "s", UntilEnded: true,
-		Scope: &pb.Scope{EventStore: "e", Namespace: "n", Application: true}, Cause: "c",
+		Scope: &pb.Scope{EventStore: "e", Namespace: "n", Application: true}, Cause: "c", Meta: "k=v",
 	}
 	c := coverage{}
 	c.addMessage(single.ProtoReflect())
