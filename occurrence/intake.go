@@ -76,6 +76,7 @@ type intake struct {
 	// run.mu guards the rest.
 	reserved   map[string]*reservation // by job id
 	sealed     int                     // how many of them are
+	starting   int                     // 1 while one of those has been given a slot, and is not yet a task
 	committed  []*reservation          // that wait for a check
 	promised   int                     // slots of the current poll
 	promises   uint64                  // that have ended
@@ -140,7 +141,7 @@ func (in *intake) overbooking() int {
 
 // claimableSlots returns how many jobs a claim may lease. It needs run.mu.
 func (in *intake) claimableSlots() int {
-	return max(in.run.emptySlots()-max(in.sealed-in.overbooking(), 0), 0)
+	return max(in.run.emptySlots()-max(in.sealed-in.overbooking(), in.starting), 0)
 }
 
 // noteReturn follows the end of each handler. It needs run.mu, and does nothing for a nil intake.
@@ -489,19 +490,27 @@ func (in *intake) carryOut(slots []*reservation, verdicts []jobhost.Verdict) (ag
 func (in *intake) start(s *reservation) bool {
 	r := in.run
 	r.mu.Lock()
-	hasSlot := r.emptySlots() > in.promised // a poll that is promised later leaves the slot free
+	hasSlot := r.emptySlots() > in.promised
+	if hasSlot {
+		in.starting = 1 // so a poll that is promised later leaves the slot free, even if the worker overbooks
+	}
 	r.mu.Unlock()
 	if !hasSlot {
 		return false
 	}
 	leaveHost, isAdmitted := r.link.Enter()
 	if !isAdmitted {
+		r.mu.Lock()
+		in.starting = 0
+		r.mu.Unlock()
+		r.signalRoom()
 		return false
 	}
 	t := r.prepareTask(*s.job, ordinaryPlace, leaveHost)
 	t.isFromIntake = true
 	r.mu.Lock()
 	s.end()
+	in.starting = 0
 	r.addTask(t)
 	if r.emptySlots() <= 0 {
 		in.filledAt = t.placedAt
