@@ -50,7 +50,7 @@ func TestLogKeysAreDocumented(t *testing.T) {
 				if method == nil {
 					return true
 				}
-				if receiver, _ := method.X.(*ast.Ident); receiver != nil && slices.Contains([]string{"http", "datasubject"}, receiver.Name) { // no loggers
+				if receiver, _ := method.X.(*ast.Ident); receiver != nil && slices.Contains([]string{"http", "datasubject", "meta"}, receiver.Name) { // no loggers
 					return true
 				}
 				first, logs := firstKey[method.Sel.Name]
