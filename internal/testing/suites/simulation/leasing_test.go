@@ -140,6 +140,7 @@ func (b *leasingBooks) send(ctx context.Context, p *process, id string, n int) e
 			b.isHeld[id] = b.isPaused
 		}
 	})
+	ctx = countersign.WithMeta(ctx, "request", id)
 	o := &occurrence.RecordOptions{ID: id}
 	if way == alone {
 		_, err := mail.Record(ctx, p, id, o)
@@ -171,6 +172,8 @@ func (b *leasingBooks) checkStart(ctx context.Context, id string, job occurrence
 		b.fail("mail %s starts without a committed lease: %+v, %v", id, stored, err)
 	case b.begun[attempt]:
 		b.fail("mail %s starts twice under one lease", id)
+	case countersign.Meta(ctx, "request") != id:
+		b.fail("mail %s has the metadata of request %q", id, countersign.Meta(ctx, "request"))
 	case isHeld && b.isPaused:
 		b.fail("mail %s starts during the pause", id)
 	case running > leasingSlots:

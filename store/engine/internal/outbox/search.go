@@ -172,7 +172,7 @@ func (s *dueSearch) read(ctx context.Context, page *table.Read[schema.OwnerRow])
 	case len(s.request.Kinds) == 0:
 		timers = table.Find(allTimers)
 		timers.Add(schema.TimerRow{At: s.look.bound(dueRange{isTimers: true, isAll: true}, &timers.Read)})
-		s.look.addGaps(gaps)
+		addGaps(s.look, gaps)
 	default:
 		for _, kind := range s.request.Kinds {
 			timers.Add(schema.TimerRow{Kind: kind, At: s.look.bound(dueRange{isTimers: true, kind: kind}, &timers.Read)})

@@ -153,8 +153,9 @@ func (l *look) end(due *dueOwners) {
 	due.next = min(due.next, l.ahead)
 }
 
-// addGaps adds the look-ups of the owners before, between and behind the known kinds.
-func (l *look) addGaps(gaps *table.Read[schema.OwnerRow]) {
+// addGaps adds the look-ups of the owners before, between and behind the known kinds. It is no method, because
+// users would then compile its generic type.
+func addGaps(l *look, gaps *table.Read[schema.OwnerRow]) {
 	if l == nil || !l.readsGaps {
 		return
 	}
