@@ -14,7 +14,7 @@ export class Shares {
   constructor({ kinds, concurrency }: Settings, readonly running: Set<Task>) {
     this.#kinds = [...kinds.keys()];
     const spare = concurrency >= leastSlots ? Math.min(kinds.size - 1, Math.floor(concurrency / 8), mostSpare) : 0;
-    const unlimited = [...kinds].filter(([, { definition }]) => spare > 0 && [0, UNLIMITED].includes(definition.concurrency ?? 0));
+    const unlimited = [...kinds].filter(([, { definition }]) => spare > 0 && [0, UNLIMITED].includes(definition.concurrency));
     this.#unlimited = new Set(unlimited.map(([name]) => name));
     this.#most = concurrency - spare;
   }
