@@ -30,7 +30,7 @@ type storyPage struct {
 	Flows      []flowCard
 	Done       *ops.Entry // what the operator has just done
 	DoneLabel  string
-	Caveat     string   // of what the operator has just done
+	Caveat     string   // of what the operator has just done, or of what a retry would reach
 	Own        *record  // the record itself, if it has an error or a note that the verdict lacks
 	Stuck      []record // other records of the story that need somebody
 	Tree       []treeNode

@@ -29,7 +29,10 @@ func (data *storyPage) addCards(r *request, story ops.Story, problems *digest.Pr
 	}
 	if hasHeading && (data.Verdict == nil || !data.Verdict.IsOwn) {
 		own.Error = problems.CardError(own.Subject, own.Error)
-		if own.Error != "" || own.Note != "" {
+		switch {
+		case own.Error == "" && story.Items[0].HeldDescendants > 0: // the problem is a descendant's, which has the card
+			data.Caveat = strings.TrimSpace(data.Caveat + " " + own.Note)
+		case own.Error != "" || own.Note != "":
 			data.Own = &own
 		}
 	}

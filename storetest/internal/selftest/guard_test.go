@@ -216,7 +216,7 @@ func TestGoroutinesOfCasesDeferFailOnPanic(t *testing.T) {
 	ofSubjects, err := filepath.Glob("../cases/*/*.go")
 	require.NoError(t, err)
 	require.NotEmpty(t, ofSubjects)
-	exempt := []string{"../catalogue/run.go", "../suite/try.go", "../crashes/appends.go"}
+	exempt := []string{"../catalogue/run.go", "../suite/try.go", "../crashes/appends.go", "../crashes/leased.go"}
 	positions := token.NewFileSet()
 	for _, name := range slices.Concat(files, ofSubjects) {
 		if strings.HasSuffix(name, "_test.go") || slices.Contains(exempt, filepath.ToSlash(name)) {

@@ -43,7 +43,7 @@ func losingReceipts(kind driver.Kind) fault {
 var flowMutants = []mutant{
 	{"does not lock jobs", inFlowRaces + " " + inRoundRaces + " " + inFirstRaces + " flows/a_cancellation_meets_an_irreversible_step flows/a_signal_meets_its_timeout flows/a_second_signal_meets_a_closing_wait flows/concurrent_flows_end_whole_or_undone", fault{driver: &driverFault{unlocked: "occurrences"}}},
 	{"reads a history before it has the lock", inFlowRaces, fault{driver: &driverFault{readsEarly: true}}},
-	{"replaces no entry of a history", inEachStep + " " + inSignals + " " + inClosingWaits + " " + inLongFlows + " flows/a_signal_meets_the_end flows/a_cancellation_leaves_a_step_without_an_undo_behind", losingReceipts(driver.Put)},
+	{"replaces no entry of a history", inEachStep + " " + inSignals + " " + inClosingWaits + " " + inLongFlows + " flows/a_child_fails_as_all_begins_to_wait flows/a_signal_meets_the_end flows/a_cancellation_leaves_a_step_without_an_undo_behind", losingReceipts(driver.Put)},
 	{"deletes no entry of a history", inRounds + " flows/overlooked_signals_are_listed_until_they_are_dismissed flows/the_history_stays_as_long_as_its_flow flows/unread_signals_are_listed_until_they_go flows/operators_list_and_dismiss_unread_signals", losingReceipts(driver.Delete)},
 	{"inserts no entry of a history", "flows/operators_are_warned_of_an_old_key", losingReceipts(driver.Insert)},
 	{"does not hear that a flow has ended", "flows/another_process_waits_for_the_end", fault{driver: &driverFault{isDeaf: true}}},
@@ -71,7 +71,7 @@ var flowMutants = []mutant{
 			o.State = occurrence.Quarantined
 		}
 	})},
-	{"only says that a held flow is retried", inHeldFlows, instead(func(context.Context, *broken, occurrence.RetryQuarantined, func(occurrence.RetryQuarantined) (any, error)) (any, error) {
+	{"only says that a held flow is retried", inHeldFlows + " flows/a_retry_meets_the_replay_of_a_held_child", instead(func(context.Context, *broken, occurrence.RetryQuarantined, func(occurrence.RetryQuarantined) (any, error)) (any, error) {
 		return occurrence.Settled{}, nil
 	})},
 	{"gives a flow to any worker", "flows/only_its_own_worker_claims_a_flow", sends(func(_ *broken, r *claiming) {
