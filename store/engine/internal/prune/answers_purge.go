@@ -33,7 +33,7 @@ type answerScan struct {
 
 // purge deletes old answers without reading them first, and returns them. It leaves those that are locked.
 func (s answerScan) purge(ctx context.Context, tx driver.Purger) ([]schema.AnswerRow, error) {
-	reads, purges := s.planPurges()
+	reads, purges := planPurges(s)
 	if err := tx.Purge(ctx, purges...); err != nil {
 		return nil, err
 	}
@@ -69,7 +69,7 @@ func (s answerScan) purge(ctx context.Context, tx driver.Purger) ([]schema.Answe
 }
 
 // planPurges returns a range for each handler with many old answers, if those are dense, and the keys of the others.
-func (s answerScan) planPurges() (reads []*table.Read[schema.AnswerRow], purges []driver.Purge) {
+func planPurges(s answerScan) (reads []*table.Read[schema.AnswerRow], purges []driver.Purge) {
 	isOld := []driver.Bound{
 		table.AtMost(schema.AnswerTable, "published_at", s.cut.UnixMicro()),
 		table.AtMost(schema.AnswerTable, "answered_at", s.cut.UnixMicro()),
