@@ -71,14 +71,14 @@ var idleTable = []struct {
 	}},
 	{"sleeping flows", flowsThat(sleep), cells{
 		"checks, monitor, overview": {1.8, 201, 10_000},
-		"pruning":                   {5.8, 494, noCeiling},
+		"pruning":                   {4, 315, noCeiling},
 	}},
 	{"flows that await a signal", flowsThat(awaitSignal), cells{
 		"checks, monitor, overview": {1.8, 218, 10_000},
-		"pruning":                   {5.8, 503, noCeiling},
+		"pruning":                   {4, 320, noCeiling},
 	}},
 	{"completed flows", longAgo(flowsThat(complete)), cells{
-		"pruning": {3.8, 280, noCeiling},
+		"pruning": {3, 205, noCeiling},
 	}},
 	{"tenants", addDormantTenants, cells{
 		"checks":   {3, 17, noCeiling},

@@ -67,9 +67,9 @@ func (c *tripCounter) listen(t *testing.T, target string) string {
 
 var typedShipping = occurrence.Define[int]("ship-typed", occurrence.JobOptions{})
 
-// docs/run/postgres.md lists these numbers. lib/pq takes two round trips for a statement with parameters.
+// bench/README.md lists these numbers. lib/pq takes two round trips for a statement with parameters.
 func TestRoundTripsOfDrivers(t *testing.T) {
-	want := map[string]int{"OpenDB": 3, "otelsql_on_Connector": 5, "pgx": 8, "otelsql": 8, "pq": 22, "pgdriver": 16, "wrapped": 19}
+	want := map[string]int{"OpenDB": 3, "otelsql_on_Connector": 5, "pgx": 8, "otelsql": 8, "pq": 22, "pgdriver": 16, "wrapped": 18}
 	onEachDriver(t, func(t *testing.T, open opener) {
 		s := newShop(t, open, postgres.Options{})
 		var counter tripCounter
