@@ -726,7 +726,7 @@ func TestTablesAreExplained(t *testing.T) {
 			}
 		}
 	}
-	delete(file, "schema.applied_at") // Postgres has a timestamp there
+	delete(file, "schema.applied_at")                   // Postgres has a timestamp there
 	file["owners.mode"] += ", 3 a key of sent messages" // SQLite can't change a comment, and says that at held_at
 	assert.Greater(t, len(file), 200)
 	for name, comment := range file {
