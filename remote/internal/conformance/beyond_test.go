@@ -35,7 +35,7 @@ func runBeyondTheSuite(t *testing.T, p protocol, all *tally) {
 	}
 }
 
-// steerFlow signals a flow, reads the status that this causes, and cancels it.
+// steerFlow signals a flow, reads the status that this causes, cancels it, and reads its state.
 func steerFlow(t *testing.T, db *memory.Store, client *remote.Client) {
 	ctx := t.Context()
 	review := flow.Define[string, string]("review", flow.Options{})
@@ -65,6 +65,9 @@ func steerFlow(t *testing.T, db *memory.Store, client *remote.Client) {
 	require.NoError(t, err)
 	_, err = ref.Wait(ctx, client)
 	require.ErrorIs(t, err, flow.ErrCancelled)
+	state, _, err := ref.Read(ctx, client)
+	require.NoError(t, err)
+	require.Equal(t, flow.Cancelled, state)
 }
 
 // abandonClaim stops an idle worker while its claim waits, so that it asks for its leases. A stop between two claims is repeated.
