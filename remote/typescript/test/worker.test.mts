@@ -67,7 +67,9 @@ describe("a worker", { concurrency: true }, () => {
     await Promise.all(Array.from({ length: 33 }, () => client.record(kind, 1)));
     const end = gate();
     let [hanging, others] = [0, 0];
-    const worker = new Worker({ url, token, stopTimeoutMs: 0 }).job(kind, () => (hanging++, end.opened)).job(other, () => void others++);
+    const worker = new Worker({ url, token, stopTimeoutMs: 0 }).job(kind, () => (hanging++, end.opened)).job(other, () => {
+      others++;
+    });
     t.after(() => (end.open(), worker.stop()));
     void worker.run();
     await eventually(() => hanging >= 31);
