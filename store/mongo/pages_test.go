@@ -15,6 +15,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/relay"
@@ -139,6 +140,7 @@ func TestClusterRelayClaimsManyKeysWithFewCommandsOnShards(t *testing.T) {
 	d.isSharded = true
 	var finds atomic.Int64
 	p := newPod(t, d.uri, mongo.Options{Database: d.take(t), BusyTimeout: patience})
+	backendtest.MakeID(t, p.Store)
 	const keys, messagesOfKey = relay.MaxOwners, 2
 	for n := range messagesOfKey {
 		messages := make([]relay.Message, keys)
