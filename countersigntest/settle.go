@@ -14,14 +14,14 @@ import (
 // mostTasks is how often one call of [Settle] runs the work of one kind.
 const mostTasks = 2_000
 
-// Settle runs the jobs and flows of all the service's workers, and publishes its outbox, until nothing is due. These make
-// work for each other, so one call follows a request to its last message. It is [app.Service.RunDue], and so also ticks
-// the schedules and deletes old records. Don't start the service: Settle leaves out its servers, and the functions of its
-// Add, such as consumers and projections.
+// Settle runs the jobs and flows of all the service's workers, and publishes its outbox, until nothing is due. These
+// make work for each other, so one call follows a request to its last message. It is [app.Service.RunDue], and so also
+// ticks the schedules and deletes old records. Don't start the service: Settle leaves out its servers, and the
+// functions of its Add, such as consumers and projections.
 //
-// The clock stands still. To reach a retry, the end of a sleep or a flow's next round, call [Database.Advance] and settle
-// again. A job or a publication that fails does not fail the test: the service logs it, and [Jobs] shows the job's error.
-// Handlers and the publisher run concurrently in goroutines of their own, so they must not call t.Fatal.
+// The clock stands still. To reach a retry, the end of a sleep or a flow's next round, call [Database.Advance] and
+// settle again. A job or a publication that fails does not fail the test: the service logs it, and [Jobs] shows the
+// job's error. Handlers and the publisher run concurrently in goroutines of their own, so they must not call t.Fatal.
 //
 // The test fails if the service is set up wrongly, if the database fails, and if work of one kind runs more than 2,000
 // times in the call, as a job does that always enqueues another one. If the process is killed, Settle just returns.

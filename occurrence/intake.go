@@ -21,26 +21,26 @@ import (
 //  1. The store reserves a slot when it records the job. The worker agrees only if it has caught up: its last poll has
 //     left no job of any kind that it could take.
 //  2. Before the commit the store seals the reservation, and afterwards it hands the job over.
-//  3. One read checks all jobs that were handed over meanwhile. It sees committed rows, and so it knows about savepoints,
-//     duplicates, and what other processes have paused, limited or recorded.
+//  3. One read checks all jobs that were handed over meanwhile. It sees committed rows, and so it knows about
+//     savepoints, duplicates, and what other processes have paused, limited or recorded.
 //  4. A job that passes starts. One that is behind a waiting job lets a claim take that one, and is checked again. Any
 //     other is released, which costs no attempt.
 //
-// Under load, jobs that wait would keep each other waiting: while one does, the next ones get no lease. Step 4 ends that,
-// because new jobs keep their leases while the last waiting ones are claimed. If other processes keep recording jobs
-// that wait, it would only double the claims. So an intake that often fails rests, and leaves all jobs to claims.
+// Under load, jobs that wait would keep each other waiting: while one does, the next ones get no lease. Step 4 ends
+// that, because new jobs keep their leases while the last waiting ones are claimed. If other processes keep recording
+// jobs that wait, it would only double the claims. So an intake that often fails rests, and leaves all jobs to claims.
 //
 // A reservation lasts for a commit and a check. If handlers return much sooner, the slots would stand empty most of the
 // time. So a worker with many such handlers overbooks, and a job that finds no slot waits for the next check.
 //
 // # Invariants
 //
-//   - Handlers never exceed the concurrency. A poll is promised its slots before it leases, and no job starts on a check
-//     that a promised poll may have overtaken.
+//   - Handlers never exceed the concurrency. A poll is promised its slots before it leases, and no job starts on a
+//     check that a promised poll may have overtaken.
 //   - Claims ignore the reservations of open transactions, so a long one holds no job up. Unless the worker
 //     overbooks, they leave the slots of sealed ones free, so no later job takes such a slot.
-//   - A job id has at most one reservation, and none while it runs here. A claim that leases the job voids it. So a lease
-//     is never started or released on behalf of another transaction, whose row could look the same.
+//   - A job id has at most one reservation, and none while it runs here. A claim that leases the job voids it. So a
+//     lease is never started or released on behalf of another transaction, whose row could look the same.
 //   - A lease that may have been committed and has no reservation is left to the [runner.Recovery].
 const (
 	checkInterval = 3 * time.Millisecond  // under load, so that several jobs share a check
@@ -249,7 +249,8 @@ func (in *intake) fullSince(after time.Time) (_ time.Time, isFull bool) {
 	return in.filledAt, in.run.emptySlots() <= 0 && !in.filledAt.Before(after)
 }
 
-// passDoubt tells the recovery of lost leases. Only the goroutine that claims calls it. It does nothing for a nil intake.
+// passDoubt tells the recovery of lost leases. Only the goroutine that claims calls it. It does nothing for a nil
+// intake.
 func (in *intake) passDoubt(ctx context.Context) {
 	if in == nil {
 		return
@@ -263,7 +264,8 @@ func (in *intake) passDoubt(ctx context.Context) {
 	}
 }
 
-// close follows the last claim, and waits until the sealed reservations are given back. It does nothing for a nil intake.
+// close follows the last claim, and waits until the sealed reservations are given back. It does nothing for a nil
+// intake.
 func (in *intake) close() {
 	if in == nil || in.store == nil {
 		return

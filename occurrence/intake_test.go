@@ -18,7 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// An intakePod is a process whose worker has caught up with the kinds mail and print. A job's payload says how long it runs.
+// An intakePod is a process whose worker has caught up with the kinds mail and print. A job's payload says how long it
+// runs.
 type intakePod struct {
 	*testing.T
 	db          *memory.Store

@@ -14,8 +14,9 @@ import (
 // A running handler takes one of the worker's places. The jobs of one kind can take all of them, and hang. So a worker with the default
 // concurrency has a few extra places for its other kinds. A kind is a trigger in all queues: flows and compensations are kinds too.
 //
-// A worker with a chosen concurrency never exceeds it. Above the default, it keeps a few spare places from each kind that has no
-// limit. Once such a kind holds all the others, the ordinary places count as taken, and the spare ones are the extra places.
+// A worker with a chosen concurrency never exceeds it. Above the default, it keeps a few spare places from each kind
+// that has no limit. Once such a kind holds all the others, the ordinary places count as taken, and the spare ones are
+// the extra places.
 //
 // # Steps
 //
@@ -228,8 +229,8 @@ func (r *run) claimExtra(ctx context.Context, kinds []string) (found bool, err e
 	return found, err
 }
 
-// holdExtraPlace keeps the [intake] from the place for which a claim is under way, and with -1 ends that. It reports false if
-// the place is gone.
+// holdExtraPlace keeps the [intake] from the place for which a claim is under way, and with -1 ends that. It reports
+// false if the place is gone.
 func (r *run) holdExtraPlace(n int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

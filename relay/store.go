@@ -212,7 +212,8 @@ type Publication struct {
 
 	Trace string // of the commit, as it is stored. Send the [TraceHeaders] instead
 
-	// Meta has the values of [countersign.WithMeta]. A relay puts them into the publisher's context. It is not for receivers.
+	// Meta has the values of [countersign.WithMeta]. A relay puts them into the publisher's context. It is not for
+	// receivers.
 	Meta meta.Values `json:"-"`
 
 	// Label stands for the effect's data subject and tenant. A relay passes it on to what the publisher records. It is not for receivers.

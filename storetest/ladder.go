@@ -40,8 +40,8 @@ type Ladder struct {
 //   - The request that was under way is there completely or not at all.
 //   - If the whole script is sent again, the answers are those that the contract asks for.
 //
-// On a backend that is built on the engine, the child then records jobs for a worker of its own. After a kill, they must be there
-// together or not at all, and claims must get the unfinished ones.
+// On a backend that is built on the engine, the child then records jobs for a worker of its own. After a kill, they
+// must be there together or not at all, and claims must get the unfinished ones.
 //
 // Call CrashLadder once in a test, before anything else: the child process runs the code
 // before it too.

@@ -77,8 +77,8 @@ func (l Label) Named(subject string) Label {
 	return l
 }
 
-// IsDroppedBy reports whether an erasure by this label would miss a job in a queue that is recorded with it. A job with a
-// unique key inherits no label, so it counts only if it names a subject itself, or is in the tenant's own queue.
+// IsDroppedBy reports whether an erasure by this label would miss a job in a queue that is recorded with it. A job with
+// a unique key inherits no label, so it counts only if it names a subject itself, or is in the tenant's own queue.
 func (l Label) IsDroppedBy(uniqueKey, subject, eventStore, namespace string) bool {
 	if uniqueKey == "" || subject != "" {
 		return false

@@ -15,7 +15,8 @@ type Intake interface {
 	// NoteBacklog says that a job for this worker is recorded without a lease, because no worker had a slot.
 	NoteBacklog()
 
-	// IsNeeded reports whether the claim that waits must return, because the worker has no free slot or other things to do.
+	// IsNeeded reports whether the claim that waits must return, because the worker has no free slot or other things to
+	// do.
 	IsNeeded() bool
 	// Promise returns how many jobs the current poll may lease, which can be 0. It keeps their slots free.
 	Promise(most int) int

@@ -118,7 +118,8 @@ func (l *Link) Start(job Job) (done func()) {
 	return func() { l.host.Load().finish(risk) }
 }
 
-// Enter counts an ordinary job that no claim has admitted, unless it may not run now. Call done when its outcome is stored.
+// Enter counts an ordinary job that no claim has admitted, unless it may not run now. Call done when its outcome is
+// stored.
 func (l *Link) Enter() (done func(), ok bool) {
 	host := l.host.Load()
 	return func() { host.finish(isolation.Ordinary) }, host.enter(isolation.Ordinary, 0)

@@ -4,10 +4,11 @@ package jobhost
 type Slots struct {
 	// Total is the worker's concurrency.
 	Total int
-	// Free returns how many jobs the worker could start now. The store may return so many, because slots become free while a claim
-	// waits. It is nil if a wrapper has seen the request, and may rely on its Max.
+	// Free returns how many jobs the worker could start now. The store may return so many, because slots become free
+	// while a claim waits. It is nil if a wrapper has seen the request, and may rely on its Max.
 	Free func() int
-	// Intake is nil unless the worker takes jobs as they are recorded. They can fill the slots that the claim has asked for.
+	// Intake is nil unless the worker takes jobs as they are recorded. They can fill the slots that the claim has asked
+	// for.
 	Intake Intake
 }
 

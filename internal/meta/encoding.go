@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// MaxStoredBytes is what the column trace has left beside a traceparent. Up to fewKeys keys never need more, and more keys
-	// only if they have many special characters.
+	// MaxStoredBytes is what the column trace has left beside a traceparent. Up to fewKeys keys never need more, and
+	// more keys only if they have many special characters.
 	MaxStoredBytes = 456
 	fewKeys        = 16
 
@@ -20,8 +20,8 @@ const (
 // base64Mark begins a key or a value that is stored in base64. A query string has this character only escaped.
 const base64Mark = "*"
 
-// Query returns the values as a query string, as in "request=r-7&user=42". That is their form in the remote protocol, in
-// a row of new_jobs, and for operators.
+// Query returns the values as a query string, as in "request=r-7&user=42". That is their form in the remote protocol,
+// in a row of new_jobs, and for operators.
 func Query(v Values) string { return join(v.pairs(), url.QueryEscape) }
 
 // ParseQuery returns the values in a query string that anybody may have written. Of several values for a key, the last

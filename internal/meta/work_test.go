@@ -35,7 +35,8 @@ const awkward = "r-7 &=\x00\x1e\xffü"
 
 var mail = occurrence.Define[string]("mail", occurrence.JobOptions{})
 
-// A world is a service whose handlers and publisher note the request that they see. Work with the name "fail" fails for good.
+// A world is a service whose handlers and publisher note the request that they see. Work with the name "fail" fails for
+// good.
 type world struct {
 	*testing.T
 	*app.Service

@@ -10,8 +10,8 @@ import (
 // metaSeparator stands between the trace and the metadata in the column trace. It is stored format.
 const metaSeparator = "\x1e"
 
-// JoinMeta returns the text for the column trace of a job or an effect. If both don't fit, the tracestate gives way to the
-// metadata. A trace of another format is left out then.
+// JoinMeta returns the text for the column trace of a job or an effect. If both don't fit, the tracestate gives way to
+// the metadata. A trace of another format is left out then.
 func JoinMeta(trace string, values meta.Values) string {
 	if values.IsZero() {
 		if read, _ := SplitMeta(trace); read == trace { // otherwise its end would count as metadata

@@ -30,8 +30,9 @@ type Operator struct {
 	// dismiss signals.
 	MayAct bool
 
-	// MaySeePayloads shows payloads, metadata, answers, responses and the results and signals of steps. It also shows the errors of your handlers,
-	// because they can quote a payload. Every operator sees ids, and the reasons in the audit log.
+	// MaySeePayloads shows payloads, metadata, answers, responses and the results and signals of steps. It also shows
+	// the errors of your handlers, because they can quote a payload. Every operator sees ids, and the reasons in the
+	// audit log.
 	MaySeePayloads bool
 
 	// MayErase lets the operator erase the data of a data subject or of an id for good. MayAct does not include it.

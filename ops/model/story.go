@@ -48,8 +48,8 @@ type Entry struct {
 	Detail  string              `json:"detail,omitzero"`
 	Payload []byte              `json:"payload,omitempty"` // if [ShowOptions].Payloads is set
 
-	// Meta has the values of [countersign.WithMeta] as a query string, if [ShowOptions].Payloads is set. It is in the entry that
-	// records a job or requests an outbox message.
+	// Meta has the values of [countersign.WithMeta] as a query string, if [ShowOptions].Payloads is set. It is in the
+	// entry that records a job or requests an outbox message.
 	Meta string `json:"meta,omitzero"`
 
 	// Stage is the part of a message's way that the entry belongs to: "request", "commit", "job", "step", "call", "effect", "receipt",

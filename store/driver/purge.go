@@ -8,10 +8,11 @@ import "context"
 type Purger interface {
 	Tx
 
-	// Purge deletes the rows that the purges find, and returns them in Found, in any order. It sees the earlier writes of
-	// the transaction. The deleted rows stay locked, and a rollback brings them back.
+	// Purge deletes the rows that the purges find, and returns them in Found, in any order. It sees the earlier writes
+	// of the transaction. The deleted rows stay locked, and a rollback brings them back.
 	//
-	// It must not wait for a row that another transaction has locked or changed. It leaves that row, and does not return it.
+	// It must not wait for a row that another transaction has locked or changed. It leaves that row, and does not
+	// return it.
 	Purge(ctx context.Context, purges ...Purge) error
 }
 

@@ -16,8 +16,8 @@ import (
 	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// After its script, the child of a backend on the engine runs a worker, and records two jobs in one transaction. They are
-// leased to that worker as they are recorded.
+// After its script, the child of a backend on the engine runs a worker, and records two jobs in one transaction. They
+// are leased to that worker as they are recorded.
 
 // The reports of that part.
 const (

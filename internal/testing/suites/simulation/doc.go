@@ -23,8 +23,8 @@
 // A fourth one in 32 pauses a job kind for all tenants, while new tenants arrive and an erased one comes back. No job
 // that is enqueued during the pause may run in it, and each must run after the resume.
 //
-// A fifth one in 32 has pods whose jobs are leased to their own workers as they are recorded. A job may start only under a committed
-// lease, once for each lease, and not after a rollback, a cancellation or a pause.
+// A fifth one in 32 has pods whose jobs are leased to their own workers as they are recorded. A job may start only
+// under a committed lease, once for each lease, and not after a rollback, a cancellation or a pause.
 //
 // A seed decides what happens, and time is virtual. So a seed that fails can be run again:
 //

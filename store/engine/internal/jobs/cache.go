@@ -74,7 +74,8 @@ func (c *Cache) forgetTriggers(eventStore string, ids []string) {
 }
 
 // Committed passes the triggers and queues that a user's transaction has read on to later ones. Otherwise a process that
-// records only in transactions would look for them each time. It also hands over the jobs that the transaction has leased.
+// records only in transactions would look for them each time. It also hands over the jobs that the transaction has
+// leased.
 func Committed(q *Queues) {
 	q.leases.commit()
 	q.rows.Publish(&schema.QueueByScope.Query)

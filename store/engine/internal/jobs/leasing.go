@@ -19,11 +19,11 @@ import (
 )
 
 // A new job is inserted with a lease if a worker on this store has a slot for it: see occurrence/intake.go. The row is
-// what a claim would have written. What the process knows of the kind is only a hint, and a transaction can lose the row
-// to a savepoint of the user's. So nothing here starts a job: the worker checks the committed rows first.
+// what a claim would have written. What the process knows of the kind is only a hint, and a transaction can lose the
+// row to a savepoint of the user's. So nothing here starts a job: the worker checks the committed rows first.
 //
-// A transaction of the user's takes part only if the store commits it, because only then are its commit and its rollback
-// known. It makes a job wait like any other:
+// A transaction of the user's takes part only if the store commits it, because only then are its commit and its
+// rollback known. It makes a job wait like any other:
 //
 //   - before another request for that job, such as a cancellation, so that the request finds a job that has not begun;
 //   - before its commit, if it has used a tenth of the lease, or if the worker stops.

@@ -40,7 +40,8 @@ func (r *Relays) reportParks(ctx context.Context, log *slog.Logger, parks []park
 
 var effectMeta = table.With(schema.EffectByID, table.Show("owner_key effect_id trace"))
 
-// readMeta reads the metadata of parked effects, because most settlements read no effects. A line is logged without it if that fails.
+// readMeta reads the metadata of parked effects, because most settlements read no effects. A line is logged without it
+// if that fails.
 func (r *Relays) readMeta(ctx context.Context, parks []parkReport) map[schema.EffectKey]meta.Values {
 	found := table.Find(effectMeta)
 	for _, p := range parks {

@@ -22,7 +22,8 @@ type (
 		Acts  []byte // [OccurrenceActs], in JSON
 		Wake  Wake
 
-		// TraceAndMeta is the column trace: see [telemetry.JoinMeta]. [OccurrenceRow.ToItem] fills the item's two fields from it.
+		// TraceAndMeta is the column trace: see [telemetry.JoinMeta]. [OccurrenceRow.ToItem] fills the item's two
+		// fields from it.
 		TraceAndMeta string
 	}
 

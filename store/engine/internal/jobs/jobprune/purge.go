@@ -15,8 +15,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// Nothing refers to most jobs: they have a generated id and no receipt, and are no flows. A [driver.Purger] deletes both
-// rows of such a job without reading or locking them first:
+// Nothing refers to most jobs: they have a generated id and no receipt, and are no flows. A [driver.Purger] deletes
+// both rows of such a job without reading or locking them first:
 //
 //  1. It leaves out the jobs that have receipts. A job gets no further step unless it runs again, which step 3 notices.
 //  2. It purges the rows of those ids that are generated.
