@@ -129,12 +129,16 @@ func fenceCollections(ctx context.Context, s *Store) error {
 			return err
 		}
 	}
+	// The tripwires come first, because a stray can stop the migration for long.
+	if err := s.plantTripwires(ctx, s.options.Prefix+rows, s.options.Prefix+events); err != nil {
+		return err
+	}
 	for _, name := range names {
 		if err := s.mergeStrays(ctx, s.options.Prefix+name); err != nil {
 			return err
 		}
 	}
-	return s.plantTripwires(ctx, s.options.Prefix+rows, s.options.Prefix+events)
+	return nil
 }
 
 // fence moves the collection of this name, and leaves a fence. Several processes can do so at once, and after a crash:
