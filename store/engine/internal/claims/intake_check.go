@@ -64,7 +64,7 @@ func (k *kindState) isAhead(job schema.OccurrenceRow) bool {
 // finds those of any claim.
 func (in *intake) Check(ctx context.Context, jobs []any) (verdicts []jobhost.Verdict, err error) {
 	defer in.claimer.panics.Catch() // the next claim panics instead
-	err = errCheckPanicked //nolint:wastedassign // it is the result after a panic
+	err = errCheckPanicked          //nolint:wastedassign // it is the result after a panic
 	verdicts, err = in.check(ctx, jobs)
 	return verdicts, err
 }
