@@ -518,7 +518,7 @@ func (in *intake) start(s *reservation) bool {
 		in.filledAt = t.placedAt
 	}
 	r.mu.Unlock()
-	go t.work()
+	t.start()
 	return true
 }
 

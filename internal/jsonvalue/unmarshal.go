@@ -11,7 +11,7 @@ import (
 // whose digits a float64 would change. All other numbers in such values are float64, also in the same document. into
 // points to a zero value.
 func Unmarshal(doc []byte, into any) error {
-	if !hasWideInteger(doc) {
+	if isFlat(reflect.TypeOf(into)) || !hasWideInteger(doc) {
 		return json.Unmarshal(doc, into)
 	}
 	decoder := json.NewDecoder(bytes.NewReader(doc))
@@ -22,6 +22,21 @@ func Unmarshal(doc []byte, into any) error {
 	restoreFloats(reflect.ValueOf(into))
 	return nil
 }
+
+// isFlat reports whether t points to a struct of numbers, strings and booleans, as most payloads are.
+func isFlat(t reflect.Type) bool {
+	if t == nil || t.Kind() != reflect.Pointer || t.Elem().Kind() != reflect.Struct {
+		return false
+	}
+	for field := range t.Elem().Fields() {
+		if !isScalar(field.Type.Kind()) {
+			return false
+		}
+	}
+	return true
+}
+
+func isScalar(kind reflect.Kind) bool { return kind <= reflect.Complex128 || kind == reflect.String }
 
 // restoreFloats applies [withFloats] to each interface that package json has filled inside v.
 func restoreFloats(v reflect.Value) {
@@ -61,7 +76,7 @@ func mayHoldInterface(t reflect.Type) bool {
 	switch t.Kind() {
 	case reflect.Interface, reflect.Struct:
 	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
-		if kind := t.Elem().Kind(); kind <= reflect.Complex128 || kind == reflect.String {
+		if isScalar(t.Elem().Kind()) {
 			return false
 		}
 	default:

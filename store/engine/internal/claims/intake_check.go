@@ -35,7 +35,7 @@ func (j *LeasedJob) kind() schema.QueueTriggerKey {
 }
 
 // isIn reports whether a row has the job's first lease, also if the job was cancelled since.
-func (j *LeasedJob) isIn(row schema.OccurrenceRow) bool {
+func (j *LeasedJob) isIn(row *schema.OccurrenceRow) bool {
 	isSame := row.Trigger == j.Trigger && row.IdempotencyID == j.IdempotencyID && row.Worker == j.Worker
 	return isSame && (row.Phase == schema.Leased && row.Epoch == j.Epoch || row.IsStopping() && row.Epoch == j.Epoch+1)
 }
@@ -48,7 +48,7 @@ type kindState struct {
 }
 
 // isAhead reports whether a claim could take a waiting job before this one.
-func (k *kindState) isAhead(job schema.OccurrenceRow) bool {
+func (k *kindState) isAhead(job *schema.OccurrenceRow) bool {
 	for _, first := range k.waiting {
 		isInOrder := first.Section() == schema.ReadySection && !first.IsInSlot()
 		if !isInOrder || first.Priority > job.Priority || first.Number < job.Number {
@@ -122,15 +122,19 @@ func (in *intake) check(ctx context.Context, jobs []any) ([]jobhost.Verdict, err
 		}
 	}
 	stored := make(map[jobqueue.JobKey]int, len(jobs))
-	found := leases.Rows()
-	for i := range found {
-		stored[jobqueue.JobKey{Queue: found[i].Queue, Number: found[i].Number}] = i
+	for i := range leases.Found.Len() {
+		row := leases.Row(i)
+		stored[jobqueue.JobKey{Queue: row.Queue, Number: row.Number}] = i
 	}
 	verdicts := make([]jobhost.Verdict, len(jobs))
 	for i, job := range jobs {
 		j := job.(*LeasedJob)
-		if at, exists := stored[jobqueue.JobKey{Queue: j.Queue, Number: j.Number}]; exists && j.isIn(found[at]) {
-			verdicts[i] = in.judge(found[at], kinds[j.kind()], now)
+		at, exists := stored[jobqueue.JobKey{Queue: j.Queue, Number: j.Number}]
+		if !exists {
+			continue
+		}
+		if row := leases.Row(at); j.isIn(&row) {
+			verdicts[i] = in.judge(&row, kinds[j.kind()], now)
 			j.GlobalID = jobstep.GlobalID(storeID, j.ID)
 		}
 	}
@@ -138,7 +142,7 @@ func (in *intake) check(ctx context.Context, jobs []any) ([]jobhost.Verdict, err
 }
 
 // judge returns the verdict for a row that has the worker's lease.
-func (in *intake) judge(row schema.OccurrenceRow, kind *kindState, now time.Time) jobhost.Verdict {
+func (in *intake) judge(row *schema.OccurrenceRow, kind *kindState, now time.Time) jobhost.Verdict {
 	isOld := time.UnixMicro(row.At).Sub(now) < in.claim.Lease/2
 	switch {
 	case row.Phase != schema.Leased, !kind.isOpen, isOld:

@@ -27,6 +27,7 @@ type intake struct {
 	worker  jobhost.Intake
 	link    *jobhost.Link
 	claim   occurrence.ClaimOccurrences
+	defined map[string]string // the definitions of claim, as a row has them
 }
 
 func (all *intakes) list() []*intake {
@@ -50,7 +51,10 @@ func (cl *Claimer) connectIntake(link *jobhost.Link, req occurrence.ClaimOccurre
 		return nil
 	}
 	worker.Connect(func() jobhost.IntakeStore {
-		in := &intake{claimer: cl, worker: worker, link: link, claim: req}
+		in := &intake{claimer: cl, worker: worker, link: link, claim: req, defined: map[string]string{}}
+		for trigger, definition := range req.Definitions {
+			in.defined[trigger] = schema.EncodeDefinition(definition)
+		}
 		cl.intakes.change(func(all []*intake) []*intake { return append(all, in) })
 		return in
 	})
@@ -75,7 +79,9 @@ func (in *intake) Close() {
 func (in *intake) takes(queue countersign.Scope, row schema.QueueTriggerRow) bool {
 	isHandled := jobqueue.Covers(in.claim.Scope, queue) && slices.Contains(in.claim.Triggers, row.Trigger)
 	isCompensation := jobqueue.CompensatedKey(row.Key()) != row.Key()
-	return isHandled && !isCompensation && len(in.claim.Limits[row.Trigger]) == 0 && jobqueue.IsOpen(row) && !jobqueue.LacksDefinition(row, in.claim)
+	definition, isDefined := in.defined[row.Trigger]
+	isCurrent := !isDefined || jobqueue.HasApplied(row, definition)
+	return isHandled && !isCompensation && len(in.claim.Limits[row.Trigger]) == 0 && jobqueue.IsOpen(row) && isCurrent
 }
 
 // OpenKinds returns nil unless a worker on the handle has an intake. cl can be nil.

@@ -13,7 +13,12 @@ import (
 // LacksDefinition reports whether a claim brings another definition of a trigger than its row has, or must apply it again.
 func LacksDefinition(row schema.QueueTriggerRow, req occurrence.ClaimOccurrences) bool {
 	d, ok := req.Definitions[row.Trigger]
-	return ok && (row.ProgramDefined() != schema.EncodeDefinition(d) || WasRedefinedByOlder(row))
+	return ok && !HasApplied(row, schema.EncodeDefinition(d))
+}
+
+// HasApplied reports whether the settings of a row follow from an encoded definition.
+func HasApplied(row schema.QueueTriggerRow, definition string) bool {
+	return row.ProgramDefined() == definition && !WasRedefinedByOlder(row)
 }
 
 // WithDefinition returns the row of a trigger after a claim has applied its definition. What an operator has overridden stays: during

@@ -71,7 +71,7 @@ func (b *pruneBatch) purge(ctx context.Context, tx driver.Purger, rows []schema.
 		return err
 	}
 	isGone := make(map[uint64]bool, ids.Found.Len())
-	for _, id := range ids.Rows() {
+	for id := range ids.Each {
 		isGone[id.Number] = true
 	}
 	for i := range rows {
