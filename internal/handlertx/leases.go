@@ -8,7 +8,10 @@ type Leases interface {
 	// Allow says that the store commits the transaction, and calls the other methods. Call it before the body.
 	Allow()
 	// Seal follows a body that has returned nil. It can make requests, whose failures break the transaction as usual.
-	Seal(ctx context.Context)
+	//
+	// isUntouched reports whether the rows of deferred inserts are sure to be in a table at the commit, because the body
+	// has set no savepoint and has written nothing else there. It is nil if the store can't tell.
+	Seal(ctx context.Context, isUntouched func(table string) bool)
 	// End follows the end of the transaction, also after a panic. err is its result.
 	End(err error)
 }

@@ -29,18 +29,19 @@ func Leasing(t *testing.T, h storetest.Harness, hasSavepoints bool) {
 		}
 		return nil, nil
 	}
-	handles := make([]leasingStore, 2)
-	for i, o := range []storetest.OpenOptions{{Faults: faults}, {}} {
+	newHandle := func(t *testing.T, o storetest.OpenOptions) leasingStore {
 		b, err := open(t.Context(), o)
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = b.Close() })
-		handles[i] = b.(leasingStore)
+		return b.(leasingStore)
 	}
+	other := newHandle(t, storetest.OpenOptions{})
 	cases := map[string]func(*leasingPod){
 		"each way to record": eachWayLeases,
 		"rollback":           rollbackStartsNothing,
 		"duplicate":          duplicateStartsNothing,
 		"cancellation":       cancellationStartsNothing,
+		"without an id":      func(p *leasingPod) { undoneJobsWithoutIDStartNothing(p, hasSavepoints) },
 		"unknown outcome":    unknownOutcomeCostsNoAttempt,
 		"pause by another":   pauseHoldsLeasedJob,
 		"worker that stops":  stoppedWorkerKeepsNoLease,
@@ -50,7 +51,7 @@ func Leasing(t *testing.T, h storetest.Harness, hasSavepoints bool) {
 	}
 	for name, run := range cases {
 		t.Run(name, func(t *testing.T) {
-			p := &leasingPod{T: t, db: handles[0], other: handles[1], loseReply: &loseReply, runs: map[string][]occurrence.Claimed{}}
+			p := &leasingPod{T: t, db: newHandle(t, storetest.OpenOptions{Faults: faults}), other: other, loseReply: &loseReply, runs: map[string][]occurrence.Claimed{}}
 			p.start(name)
 			run(p)
 		})
@@ -250,6 +251,47 @@ func cancellationStartsNothing(p *leasingPod) {
 	job := p.stored("cancelled")
 	assert.Equal(p, occurrence.Cancelled, job.State)
 	assert.Zero(p, job.Attempt)
+}
+
+// A store can defer the insert of a job without an id, and then need not read its row after the commit.
+func undoneJobsWithoutIDStartNothing(p *leasingPod, hasSavepoints bool) {
+	record := func(ctx context.Context, tx store.Backend, name string) (id string, _ error) {
+		recorded, err := p.job.Record(ctx, tx, name, nil)
+		if err == nil && p.read(ctx, tx, recorded.ID).State != occurrence.InProgress {
+			err = errNotLeased
+		}
+		return recorded.ID, err
+	}
+	for range 2 { // the second one can rely on what the first has read
+		name := p.newName()
+		require.NoError(p, p.transact(func(ctx context.Context, tx store.Backend) error {
+			_, err := record(ctx, tx, name)
+			return err
+		}))
+		p.awaitRun(name)
+	}
+	require.NoError(p, p.transact(func(ctx context.Context, tx store.Backend) error {
+		id, err := record(ctx, tx, "undone")
+		if err == nil {
+			_, err = tx.CancelOccurrence(ctx, occurrence.CancelOccurrence{ID: id, Operator: "ann", Reason: "not needed"})
+		}
+		return err
+	}))
+	if hasSavepoints {
+		require.NoError(p, p.transact(func(ctx context.Context, tx store.Backend) error {
+			message := once.Message{Handler: "savepoint without an id", ID: "m", Body: []byte("m")}
+			_, err := once.In(ctx, tx.(once.Tx), message, func(ctx context.Context) (bool, error) {
+				_, err := record(ctx, tx, "undone")
+				return false, errors.Join(err, errors.New("the handler has failed"))
+			})
+			if errors.Is(err, errNotLeased) {
+				return err
+			}
+			return nil
+		}))
+	}
+	p.awaitLeasing()
+	assert.Empty(p, p.runsOf("undone"))
 }
 
 func unknownOutcomeCostsNoAttempt(p *leasingPod) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"math"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobhost"
@@ -17,14 +16,19 @@ import (
 )
 
 var (
-	leaseOfJob   = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Show("queue_key number trigger_id phase at priority idempotency_id epoch worker ended_at"))
+	leaseOfJob   = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Show("queue_key number trigger_id phase at idempotency_id epoch worker ended_at"))
 	firstWaiting = table.With(jobqueue.DueAfter, table.Show("queue_key number trigger_id phase at priority"))
 )
 
 // A LeasedJob was inserted with the lease of a [Slot].
 type LeasedJob struct {
 	occurrence.Claimed
-	Queue int64
+	Queue    int64
+	Priority int
+
+	// IsSure says that the commit has stored the row, so that the first check need not read it. A later one does,
+	// because the job may have been cancelled while it waited.
+	IsSure bool
 }
 
 // Job implements the interface by which a worker gets the job.
@@ -48,7 +52,7 @@ type kindState struct {
 }
 
 // isAhead reports whether a claim could take a waiting job before this one.
-func (k *kindState) isAhead(job *schema.OccurrenceRow) bool {
+func (k *kindState) isAhead(job *LeasedJob) bool {
 	for _, first := range k.waiting {
 		isInOrder := first.Section() == schema.ReadySection && !first.IsInSlot()
 		if !isInOrder || first.Priority > job.Priority || first.Number < job.Number {
@@ -85,7 +89,9 @@ func (in *intake) check(ctx context.Context, jobs []any) ([]jobhost.Verdict, err
 	kinds := map[schema.QueueTriggerKey]*kindState{}
 	for _, job := range jobs {
 		j := job.(*LeasedJob)
-		leases.Add(schema.OccurrenceRowAt(j.Queue, j.Number))
+		if !j.IsSure {
+			leases.Add(schema.OccurrenceRowAt(j.Queue, j.Number))
+		}
 		if kinds[j.kind()] != nil {
 			continue
 		}
@@ -121,7 +127,7 @@ func (in *intake) check(ctx context.Context, jobs []any) ([]jobhost.Verdict, err
 			kind.waiting = append(kind.waiting, row)
 		}
 	}
-	stored := make(map[jobqueue.JobKey]int, len(jobs))
+	stored := make(map[jobqueue.JobKey]int, leases.Found.Len())
 	for i := range leases.Found.Len() {
 		row := leases.Row(i)
 		stored[jobqueue.JobKey{Queue: row.Queue, Number: row.Number}] = i
@@ -129,26 +135,24 @@ func (in *intake) check(ctx context.Context, jobs []any) ([]jobhost.Verdict, err
 	verdicts := make([]jobhost.Verdict, len(jobs))
 	for i, job := range jobs {
 		j := job.(*LeasedJob)
-		at, exists := stored[jobqueue.JobKey{Queue: j.Queue, Number: j.Number}]
-		if !exists {
-			continue
+		isThere, isLeased := j.IsSure, j.IsSure
+		if at, exists := stored[jobqueue.JobKey{Queue: j.Queue, Number: j.Number}]; exists {
+			row := leases.Row(at)
+			isThere, isLeased = j.isIn(&row), row.Phase == schema.Leased
 		}
-		if row := leases.Row(at); j.isIn(&row) {
-			verdicts[i] = in.judge(&row, kinds[j.kind()], now)
-			j.GlobalID = jobstep.GlobalID(storeID, j.ID)
+		j.IsSure = false
+		j.GlobalID = jobstep.GlobalID(storeID, j.ID)
+		kind := kinds[j.kind()]
+		switch {
+		case !isThere:
+			verdicts[i] = jobhost.Gone
+		case !isLeased, !kind.isOpen, j.LeaseUntil.Sub(now) < in.claim.Lease/2:
+			verdicts[i] = jobhost.GiveBack
+		case kind.isAhead(j):
+			verdicts[i] = jobhost.Behind
+		default:
+			verdicts[i] = jobhost.Start
 		}
 	}
 	return verdicts, nil
-}
-
-// judge returns the verdict for a row that has the worker's lease.
-func (in *intake) judge(row *schema.OccurrenceRow, kind *kindState, now time.Time) jobhost.Verdict {
-	isOld := time.UnixMicro(row.At).Sub(now) < in.claim.Lease/2
-	switch {
-	case row.Phase != schema.Leased, !kind.isOpen, isOld:
-		return jobhost.GiveBack
-	case kind.isAhead(row):
-		return jobhost.Behind
-	}
-	return jobhost.Start
 }

@@ -20,7 +20,7 @@ import (
 
 // A new job is inserted with a lease if a worker on this store has a slot for it: see occurrence/intake.go. The row is
 // what a claim would have written. What the process knows of the kind is only a hint, and a transaction can lose the
-// row to a savepoint of the user's. So nothing here starts a job: the worker checks the committed rows first.
+// row to a savepoint of the user's. So nothing here starts a job: the worker's check of committed rows does.
 //
 // A transaction of the user's takes part only if the store commits it, because only then are its commit and its
 // rollback known. It makes a job wait like any other:
@@ -36,6 +36,8 @@ type newLease struct {
 	claims.Slot
 	job      *claims.LeasedJob // nil unless the last decision has inserted the job with the lease
 	leasedAt time.Time         // by the store's clock
+
+	mayBeDuplicate bool // the driver inserts nothing if the job's id is there
 }
 
 // txLeases are those of a user's transaction.
@@ -91,7 +93,7 @@ func (r *queueRequest) isAllLeased() bool {
 // apply leases a new job that has its number.
 func (l *newLease) apply(added *queuerules.Item, queue int64, label datasubject.Label, now time.Time) {
 	*added = queuerules.Claim(*added, l.Claim(), now)
-	l.job = &claims.LeasedJob{Claimed: added.Claimed(), Queue: queue}
+	l.job = &claims.LeasedJob{Claimed: added.Claimed(), Queue: queue, Priority: added.Priority}
 	l.job.Payload = bytes.Clone(added.Payload) // the caller may use its memory again
 	l.job.AskedAt = time.Now()
 	l.leasedAt = now
@@ -169,7 +171,7 @@ type TxLeases struct{ Queues *Queues }
 func (t TxLeases) Allow() { t.Queues.leases.isOpen = true }
 
 // Seal implements [handlertx.Leases].
-func (t TxLeases) Seal(ctx context.Context) {
+func (t TxLeases) Seal(ctx context.Context, isUntouched func(table string) bool) {
 	q := t.Queues
 	q.leases.mu.Lock()
 	open := q.leases.open
@@ -188,6 +190,10 @@ func (t TxLeases) Seal(ctx context.Context) {
 			continue
 		}
 		l.Cancel(q.releaseInTx(ctx, l) != nil)
+	}
+	areKept := isUntouched != nil && isUntouched(schema.OccurrenceTable.Name)
+	for _, l := range sealed {
+		l.job.IsSure = areKept && !l.mayBeDuplicate
 	}
 	q.leases.mu.Lock()
 	defer q.leases.mu.Unlock()
