@@ -34,6 +34,9 @@
 // A call to another system is not part of any transaction. What a gate can promise about it depends on whether that system
 // accepts idempotency keys, or can be asked about an earlier call.
 //
+// A gate stores the data subject with its handler's outcome, so CommitLocally, DeadLetter and dead letters have it at
+// later deliveries too. Only a crash inside the handler loses it.
+//
 // # Rejected messages
 //
 // A message without a key becomes a dead letter. If nobody would keep that letter, as with a source's DropRejected, the

@@ -49,4 +49,25 @@
 //
 // An observer sends [ClaimObserver] and [SaveObserver] for you. These requests, the Check methods and package eventlog/rules are
 // for authors of backends.
+//
+// # Memory and pages
+//
+// An observer or a projection has 16 more slots than its Concurrency for slow and failing partitions, unless its
+// Concurrency is 1. An observer reads the events of a busy source again once it has read 32 MiB past them, so CatchUp
+// can take twice as long with large events.
+//
+// A page of [NewTxPageObserver] or projection.NewTxPages is sized for 4 ms on SQLite and 500 ms on a server, beyond the
+// fixed cost of a call.
+//
+// # Refused schemas
+//
+// The schema of an event type or a job kind is refused if it has:
+//
+//   - a reference to another document, even to a metaschema.
+//   - a $schema of your own, or a subschema of a different draft.
+//   - a reference that leads back to itself for the same JSON value.
+//   - a recursion that reaches the same JSON value along several paths. A recursive union is fine if a required
+//     property with const or a short enum tells its alternatives apart.
+//   - a pattern with a backreference.
+//   - more paths, nested schemas or pattern instructions than internal/jsonschema/limits.go allows.
 package eventlog

@@ -59,7 +59,7 @@ func TestFlowThatIsBeingUndoneNeverGoesForward(t *testing.T) {
 	})
 	undoErr = flow.NewError("unknown label")
 	w.work(forward, day, day)
-	w.requireHeld(`the undo of step "label" has failed for good`, "unknown label")
+	w.requireHeld(`the undo of step "label" needs an operator`, "unknown label")
 
 	undoErr = nil
 	w.retry()

@@ -243,7 +243,7 @@ func TestResultThatCannotBeStoredHoldsTheFlow(t *testing.T) {
 			return strings.Repeat("x", occurrence.MaxPayloadBytes), nil
 		})
 	}), day, day)
-	w.requireHeld(`step "render" has failed for good`, "1048576")
+	w.requireHeld(`step "render" needs an operator`, "1048576")
 	require.Equal(t, 1, calls)
 }
 

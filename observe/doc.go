@@ -50,4 +50,11 @@
 //   - attempt_id, reviewer: For an effect in doubt, the id that the other system received, and who must decide.
 //   - answers, inbox, effects, jobs, job_ids, evidence: How many old records retention has deleted. In a gate's log,
 //     evidence is the id that a late handler has returned.
+//
+// # Log lines of jobs
+//
+// A failed attempt is the warning "worker: an attempt has failed", and a flow that ends with a final error is "worker:
+// a flow has failed". If a job's or a flow's transaction can't begin, or its commit finds no space, the warning is
+// "worker: a job waits for the store, and no attempt counts". A postponement is logged as "worker: a job is postponed"
+// at the level Info, and only if you have set a logger. A discarded job is not logged.
 package observe

@@ -19,7 +19,11 @@
 // no such time, set PublishedNow.
 //
 // ack.Once needs neither. Of a message without a time, retention deletes the answer and leaves the id, unless you set
-// ack.Options.PublishedNow. It also leaves an id whose key has the dead letter of another message.
+// ack.Options.PublishedNow. Pruning doesn't read these ids again.
+//
+// Retention also leaves an id whose key has the dead letter of another message, for example because the sender has
+// corrected a message that failed. The id keeps that letter from being replayed as well. A letter that was refused as a
+// conflict needs no such id.
 //
 // # When records are deleted
 //

@@ -113,4 +113,11 @@
 //
 // A store connects again by itself. [errors.Is] finds the cause of an error, for example
 // [context.Canceled].
+//
+// # Unknown outcomes of an adapter
+//
+// After a lost commit, an adapter returns the UnknownOutcomeError of the interface's package. For owners, events and
+// jobs, set its Op to that package's constant for the method, such as durable.OpCommit, eventlog.OpAppend or
+// occurrence.OpClaim. For a relay, Op is "claim" or "settle". The error of receipts takes the receipt's Key instead,
+// and that of triggers takes only the cause.
 package store

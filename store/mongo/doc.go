@@ -108,9 +108,6 @@
 // Appends of all processes wake the waiting readers through a change stream. Without one,
 // readers look five times a second.
 //
-// [eventlog.Store.DropNamespace] deletes a large namespace in several transactions. The namespace
-// takes no appends until that has ended. If the call is interrupted, repeat it.
-//
 // Times are an estimate of the primary's clock: see "Time" in conformance/contract.md.
 //
 // # Collections
@@ -134,4 +131,25 @@
 //
 // A commit that fails for lack of space can have an unknown outcome. Unlike on the other databases, it then counts as
 // an attempt of its job or message.
+//
+// # Large erasures
+//
+// EraseOwner and DropNamespace delete in several transactions. Until they have finished, appends to the namespace get a
+// retryable error, and an export is refused. After a crash, repeat the call, or let retention finish it. Stop recording
+// jobs in a namespace before you drop it.
+//
+// # The fence
+//
+// The migration to the eighth format shuts out older processes, as docs/run/fence.md describes. Such a process can find
+// nothing instead of failing, for example if it claims or prunes only the jobs of one tenant. It changes nothing, and
+// its Status.WriteError is set.
+//
+// A sharded cluster can't swap two names in one step. An old process that writes in between sees an empty collection,
+// and the migration then moves its documents into the store. That is impossible if the store has one of those documents
+// already, as when the process has sent a message with a known key. [Open] then fails, and names a stray collection
+// such as countersign_events_stray_…. To repair that:
+//
+//  1. Stop the old process, and find its request by the ids in that collection.
+//  2. Drop the collection, start again, and run "countersign verify".
+//  3. Repeat the request.
 package mongo

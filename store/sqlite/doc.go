@@ -83,6 +83,8 @@
 //
 // DropNamespace and EraseOwner delete about 2,000 rows in each transaction, so
 // other writers get their turn. Inside a transaction of yours, they wait for all of it.
+// Until these calls have finished, appends to the namespace get a retryable error, and an export is refused. After a
+// crash, repeat the call, or let retention finish it.
 //
 // Times are those of the host.
 package sqlite

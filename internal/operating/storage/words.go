@@ -15,8 +15,7 @@ type DurationFormat func(time.Duration) string
 const unknownText = "unknown"
 
 // NoPassNote explains [NoPass].
-const NoPassNote = "No complete pass of pruning is recorded: set Keep in app.Options, call retention.Run, or run the command prune. " +
-	"Older releases don't record their passes."
+const NoPassNote = "No complete pass of pruning is recorded: set Keep in app.Options, call retention.Run, or run the command prune."
 
 // Label returns the kind's name in a text.
 func (k Kind) Label() string {

@@ -59,7 +59,7 @@ const (
 	wordsInDoubt  = "in doubt"
 	wordsLeft     = "left without an outcome"
 	wordsTimedOut = "timed out"
-	wordsStuck    = "failed for good"
+	wordsStuck    = "needs an operator"
 	wordsAtLimit  = "can get no signal and does not time out, because the flow is at its limit"
 )
 

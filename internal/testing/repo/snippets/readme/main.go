@@ -25,7 +25,7 @@ func main() {
 		log.Println("invoice for", order)
 		return nil
 	})
-	message := once.Message{Handler: "place-order", ID: "message-1", Body: []byte("order-42")}
+	message := once.Message{Handler: "place-order", ID: "message-1", Body: []byte("order-42"), PublishedNow: true}
 	log.Println(once.Do(ctx, db, message, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
 		_, err := invoice.Record(ctx, tx, "order-42", nil) // commits with the rows that you write through tx.SQL
 		return "confirmed", err
