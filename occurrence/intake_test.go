@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -35,6 +36,30 @@ type intakeSetup struct {
 	mail   occurrence.JobOptions
 	worker occurrence.WorkerOptions
 	wraps  bool
+
+	beforeTask func() // is called while the worker makes the task of a job; can be nil
+}
+
+// A spyContext tells of each look-up of a value.
+type spyContext struct {
+	context.Context
+	tell func(key any)
+}
+
+func (c spyContext) Value(key any) any {
+	c.tell(key)
+	return c.Context.Value(key)
+}
+
+// onMetaLookUp returns a context that calls f whenever its metadata are read, as a worker does for each new task.
+func onMetaLookUp(ctx context.Context, f func()) context.Context {
+	var metaKey any
+	countersign.Meta(spyContext{ctx, func(key any) { metaKey = key }}, "any")
+	return spyContext{ctx, func(key any) {
+		if f != nil && key == metaKey {
+			f()
+		}
+	}}
 }
 
 func inIntakePod(t *testing.T, setup intakeSetup, test func(p *intakePod)) {
@@ -54,7 +79,7 @@ func inIntakePod(t *testing.T, setup intakeSetup, test func(p *intakePod)) {
 		p.print.Handle(worker, p.handle)
 		ctx, stop := context.WithCancel(t.Context())
 		var running sync.WaitGroup
-		running.Go(func() { _ = worker.Run(ctx) })
+		running.Go(func() { _ = worker.Run(onMetaLookUp(ctx, setup.beforeTask)) })
 		defer running.Wait()
 		defer stop()
 		for _, kind := range []*occurrence.Job[time.Duration]{p.mail, p.print} {
@@ -268,6 +293,32 @@ func TestQuickHandlersLetTheWorkerOverbookButNotExceedItsSlots(t *testing.T) {
 		for _, job := range p.runs() {
 			assert.Equal(p, 1, job.Attempt)
 		}
+	})
+}
+
+func TestClaimOfOverbookedWorkerLeavesTheSlotOfAStartingJob(t *testing.T) {
+	var isSlow atomic.Bool
+	setup := intakeSetup{worker: occurrence.WorkerOptions{Concurrency: 2}, beforeTask: func() {
+		if isSlow.Swap(false) {
+			time.Sleep(time.Second)
+		}
+	}}
+	inIntakePod(t, setup, func(p *intakePod) {
+		for i := range 200 {
+			p.record(p.mail, p.db, fmt.Sprint(i), 0)
+			synctest.Wait()
+		}
+		isSlow.Store(true)
+		p.record(p.mail, p.db, "starting", time.Minute)
+		require.NotContains(p, p.ids(), "starting")
+		require.False(p, isSlow.Load(), "its task is being made")
+		_, err := p.print.RecordAll(p.Context(), p.other, []time.Duration{time.Minute, time.Minute}, nil)
+		require.NoError(p, err)
+		_, err = p.print.Record(p.Context(), p.db, 0, &occurrence.RecordOptions{OrderKey: "wakes the claims"})
+		require.NoError(p, err)
+		time.Sleep(5 * time.Second)
+		require.Contains(p, p.ids(), "starting")
+		assert.Equal(p, 2, p.maxRuns)
 	})
 }
 
