@@ -56,13 +56,14 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 	var pending txn.Notices
 	p := &txPort{}
 	watched := txn.WatchSchema(db, base.newer)
+	id := base.id.Join(watched)
 	h := &txn.Handle{
 		DB:         base.target.GuardJoined(watched),
 		Rows:       base.handle.Rows.Child(),
 		Shared:     &process.shared,
 		Telemetry:  base.handle.Telemetry,
 		Port:       p,
-		ID:         base.id.Join(watched, settlement),
+		ID:         id,
 		Joined:     true,
 		Settlement: settlement,
 		Changed:    pending.Add,
@@ -90,6 +91,7 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 	p.savepoints = savepoint.NewStack(savepointerOf(db), settlement)
 	return tx, func() {
 		settlement.Commit()
+		id.Committed()
 		sealer.Committed()
 		jobs.Committed(queues)
 		jobs.ReportUnread(queues)

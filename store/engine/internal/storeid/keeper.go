@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/backfill"
@@ -28,8 +27,8 @@ type Cache struct {
 	isEnsured atomic.Bool            // requests that store work have nothing left to do
 	isChecked atomic.Bool            // the same for claim requests
 
-	writer  atomic.Pointer[countersign.Settlement] // of the last transaction of a caller that has written the id or its mark
-	retryAt atomic.Pointer[time.Time]              // see sidePause
+	writer  atomic.Pointer[Keeper]    // of a caller's transaction that has written the id or its mark, until its commit
+	retryAt atomic.Pointer[time.Time] // see sidePause
 }
 
 // Forget makes the next requests read the id again. An import can replace the id of an empty store.
@@ -45,9 +44,8 @@ type Keeper struct {
 	backfill *backfill.Progress
 	own      driver.Driver // the store's
 
-	joined     driver.Driver           // the caller's transaction, or nil
-	settlement *countersign.Settlement // of joined
-	isRemote   bool
+	joined   driver.Driver // the caller's transaction, or nil
+	isRemote bool
 }
 
 // New returns the keeper of a store. db must not have the faults of a test, which are meant for the user's commits.
@@ -57,11 +55,13 @@ func New(db driver.Driver, isRemote bool, cache *Cache, progress *backfill.Progr
 
 // Join returns the keeper of a caller's transaction. On a server it never writes in that transaction, because the new
 // row would block all other requests until its end. Other databases have one writer, so there it must.
-func (k Keeper) Join(tx driver.Driver, settlement *countersign.Settlement) *Keeper {
+func (k Keeper) Join(tx driver.Driver) *Keeper {
 	k.joined = tx
-	k.settlement = settlement
 	return &k
 }
+
+// Committed follows the commit of the caller's transaction.
+func (k *Keeper) Committed() { k.cache.writer.CompareAndSwap(k, nil) }
 
 // Open is for a process that starts. It makes the id only if the store has work. It returns [ErrLost] if the store has
 // sent work and has no id.
@@ -156,7 +156,7 @@ func (k *Keeper) Use(ctx context.Context) (string, error) {
 
 func (k *Keeper) isBesideCaller() bool { return k.joined != nil && k.isRemote }
 
-func (k *Keeper) ofStore() *Keeper { return k.Join(nil, nil) }
+func (k *Keeper) ofStore() *Keeper { return k.Join(nil) }
 
 // detach returns a context that ends with ctx. It lacks the values of ctx, which can name the caller's transaction.
 func detach(ctx context.Context) (context.Context, context.CancelFunc) {
@@ -191,7 +191,7 @@ func (k *Keeper) reach(ctx context.Context, goal stage) (s state, err error) {
 	if err != nil || s.isImporting {
 		return s, err
 	}
-	if k.joined == nil || k.cache.writer.Load().Settled() { // what an open transaction has written may be rolled back
+	if k.joined == nil || k.cache.writer.Load() == nil { // what an open transaction has written may be rolled back
 		k.remember(s, goal)
 	}
 	return s, nil
@@ -216,7 +216,7 @@ func (k *Keeper) apply(ctx context.Context, tx driver.Tx, goal stage) (state, er
 		return s, err
 	}
 	if k.joined != nil {
-		k.cache.writer.Store(k.settlement)
+		k.cache.writer.Store(k)
 	}
 	return s, tx.Write(ctx, writes...)
 }
