@@ -31,7 +31,7 @@ func (r *plainRows) Close() {
 	r.isClosed = true
 	if r.hasGivenConn {
 		r.hasGivenConn = false
-		r.body.guarded(context.Background())
+		r.body.unbuffered(context.Background())
 	}
 }
 

@@ -527,6 +527,16 @@ func TestSavepointOfABodyTakesRequestsBack(t *testing.T) {
 			_, err := conn.Exec(ctx, "SAVEPOINT mine")
 			return func() error { _, err := conn.Exec(ctx, "ROLLBACK TO SAVEPOINT mine"); return err }, err
 		},
+		"Conn of rows": func(ctx context.Context, tx *postgres.Tx) (func() error, error) {
+			rows, err := tx.PGX.Query(ctx, "SELECT $1::int", 1)
+			if err != nil {
+				return nil, err
+			}
+			rows.Close()
+			conn := rows.Conn()
+			_, err = conn.Exec(ctx, "SAVEPOINT mine")
+			return func() error { _, err := conn.Exec(ctx, "ROLLBACK TO SAVEPOINT mine"); return err }, err
+		},
 	}
 	for name, savepoint := range savepoints {
 		t.Run(name, func(t *testing.T) {
