@@ -90,7 +90,7 @@ func TestDeferredRecordGetsTheVerdictOfARead(t *testing.T) {
 		"a new revision, and a duplicate": {change: requireStrings, id: "1", payloads: []int{1}, runs: 1, jobs: warmUps},
 		"the revision has another schema": {change: replaceSchema, id: "new", payloads: []int{1}, isRefused: true, runs: 2, jobs: warmUps},
 		"the trigger is gone":             {change: deleting("triggers"), id: "new", payloads: []int{1}, runs: 2, jobs: warmUps + 1},
-		"the queue is gone":               {change: deleting("queues", "queue_triggers"), id: "new", payloads: []int{1}, runs: 2, jobs: 1},
+		"the queue is gone":               {change: deleting("queues"), id: "new", payloads: []int{1}, runs: 2, jobs: 1},
 		"the queue has lost the trigger":  {change: deleting("queue_triggers"), id: "new", payloads: []int{1}, runs: 2, jobs: warmUps + 1},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -47,9 +47,8 @@ func (p *preconditions) hold() bool {
 	return p.checkedWith.Matches(revisions.Row(0).Definition)
 }
 
-// Reads implements [deferred.Assumption]. It leaves out the queue. Only an erasure deletes that row, and those of the
-// queue's triggers go with it.
-func (p *preconditions) Reads() []*driver.Read { return p.reads[1:] }
+// Reads implements [deferred.Assumption].
+func (p *preconditions) Reads() []*driver.Read { return p.reads }
 
 // Forget implements [deferred.Assumption].
 func (p *preconditions) Forget() { p.isForgotten.Store(true) }
