@@ -135,11 +135,7 @@ func (t *Tree) add(n Node) int32 {
 	if len(t.stack) > 0 {
 		t.Nodes[t.stack[len(t.stack)-1]].Size++
 	}
-	switch {
-	case len(t.Nodes) < cap(t.Nodes):
-	case len(t.Nodes) == 0:
-		t.Nodes = make([]Node, 0, mostValues(t.Doc[:min(len(t.Doc), 4*fewNodes)]))
-	case len(t.Nodes) >= fewNodes:
+	if len(t.Nodes) == cap(t.Nodes) && len(t.Nodes) >= fewNodes {
 		t.Nodes = slices.Grow(t.Nodes, mostValues(t.Doc[n.Start:]))
 	}
 	t.Nodes = append(t.Nodes, n)
