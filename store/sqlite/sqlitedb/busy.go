@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"fmt"
 	"time"
 
@@ -29,6 +30,22 @@ func whileBusy(ctx context.Context, timeout time.Duration, f func() error) error
 		case <-timer.After(max(lockPoll, time.Since(started)/200)):
 		}
 	}
+}
+
+// takeConn takes a connection from a pool. That may be the caller's, and small, so the wait has a timeout.
+func takeConn(ctx context.Context, db *sql.DB, timeout time.Duration) (*sql.Conn, error) {
+	wait, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	started := time.Now()
+	conn, err := db.Conn(wait)
+	if err == nil {
+		return conn, nil
+	}
+	err = orContextError(wait, err)
+	if ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded) {
+		return nil, &store.BusyError{Waited: time.Since(started), Err: err}
+	}
+	return nil, err
 }
 
 // busyStep is the longest wait inside of SQLite for the write lock, on drivers that may not interrupt it.

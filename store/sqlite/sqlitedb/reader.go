@@ -25,16 +25,9 @@ func (s *Store) reader(ctx context.Context) (*reader, error) {
 	default:
 	}
 	s.makeRoomForReader()
-	// The pool may be the caller's, and small: do not wait for it for ever.
-	wait, cancel := context.WithTimeout(ctx, s.options.BusyTimeout)
-	defer cancel()
-	started := time.Now()
-	conn, err := s.db.Conn(wait)
+	conn, err := takeConn(ctx, s.db, s.options.BusyTimeout)
 	if err != nil {
-		if ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded) {
-			return nil, &store.BusyError{Waited: time.Since(started), Err: err}
-		}
-		return nil, wrap(err, time.Since(started))
+		return nil, wrap(err, s.options.BusyTimeout)
 	}
 	r := &reader{conn: conn}
 	if err := conn.Raw(func(dc any) error {

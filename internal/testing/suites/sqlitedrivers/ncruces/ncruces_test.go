@@ -7,10 +7,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/internal/testing/harness/sqlitesuite"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/sqlite"
-	_ "github.com/ncruces/go-sqlite3/driver"
+	"github.com/ncruces/go-sqlite3"
+	"github.com/ncruces/go-sqlite3/driver"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -34,6 +37,24 @@ func TestOpenWarnsBesideAnotherDriver(t *testing.T) {
 }
 
 func TestOpenBesideThisDriver(t *testing.T) { sqlitesuite.RunBeside(t, "sqlite3") }
+
+// If a context ends while this driver connects, it returns SQLite's code for an interrupt.
+func TestInterruptedConnection(t *testing.T) {
+	migrate := func(ctx context.Context, busyTimeout time.Duration, onConnect func()) error {
+		db, err := driver.Open(filepath.Join(t.TempDir(), "app.db"), func(c *sqlite3.Conn) error {
+			onConnect()
+			<-c.GetInterrupt().Done()
+			return c.Exec("SELECT 1")
+		})
+		require.NoError(t, err)
+		defer db.Close()
+		return sqlite.Migrate(ctx, db, &sqlite.Options{BusyTimeout: busyTimeout})
+	}
+	assert.ErrorAs(t, migrate(t.Context(), 20*time.Millisecond, func() {}), new(*store.BusyError))
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	assert.ErrorIs(t, migrate(ctx, time.Hour, cancel), context.Canceled)
+}
 
 // Unlike the other drivers, this one tries no further folder.
 func TestMissingTempFolder(t *testing.T) {
