@@ -40,11 +40,11 @@ func TestOutboxOutlastsAnOutageAndKeepsBytesAndOrder(t *testing.T) {
 func TestOnlyWhatSQSRefusesIsEncoded(t *testing.T) {
 	onBoth(t, func(s server) {
 		q := s.newQueue(standard, nil)
-		dead := s.newQueue(standard, nil)
 		for payload, encoding := range map[string]string{
 			`{"name":"Zoë <&> 😀"}` + "\r\n\t\uFFFD": "", "empty": "", " ": "",
 			"": "empty", "\x00": "base64", "\x1b[0m": "base64", "\uFFFE": "base64", "\uFFFF": "base64", "\xff": "base64", "\xed\xa0\x80": "base64",
 		} {
+			dead := s.newQueue(standard, nil) // an earlier letter would return after its visibility timeout
 			require.NoError(s, q.publisher().Publish(s.Context(), newPublication("owner", payload)))
 			d := pulltest.Receive(s, q.sourceWith(dead))
 			assert.Equal(s, payload, string(d.Message().Payload))

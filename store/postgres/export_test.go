@@ -42,6 +42,9 @@ func (s *Store) IsClosed() bool { return s.calls.Closed() }
 // ForgetGuardNeed makes the next body begin without the guard.
 func (s *Store) ForgetGuardNeed() { s.guardsLeft.Store(0) }
 
+// AgeState makes the transaction's answer about standbys too old for its commit.
+func (t *Tx) AgeState() { t.snapshot.began = t.snapshot.began.Add(-freshState) }
+
 // ForgetStandby makes the store behave as if the standby had just been configured.
 func (s *Store) ForgetStandby() { s.expectsStandby.Store(false) }
 

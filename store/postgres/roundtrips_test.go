@@ -128,6 +128,7 @@ func TestStatementsOfAMessage(t *testing.T) {
 			if err := tx.PGX.QueryRow(ctx, "SELECT $1::int", 1).Scan(nil); err != nil { // it needs no guard
 				return 0, err
 			}
+			tx.AgeState() // a quick transaction leaves out the state
 			return 0, tx.Record(ctx, "ship", id, nil)
 		})
 		require.NoError(t, err)
