@@ -26,7 +26,7 @@ type Invoice struct {
 	Cents int
 }
 
-var SendInvoice = occurrence.Define[Invoice]("send-invoice", occurrence.JobOptions{Concurrency: 20})
+var SendInvoice = occurrence.Define[Invoice]("send-invoice", occurrence.JobOptions{})
 
 var Remind = occurrence.Define[Order]("remind", occurrence.JobOptions{})
 
