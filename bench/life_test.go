@@ -105,16 +105,22 @@ func BenchmarkLife(b *testing.B) {
 		run(fmt.Sprintf("stored-%dx/river", 10/passes), riverLife{}, l)
 	}
 
-	// These are short, so this library runs before, between and after River's settings.
-	full := load{keep: unit / 10, warmUp: unit / 8, length: unit * 3 / 10}
-	run("full/countersign-1", ourLife{}, full)
-	run("full/river", riverLife{}, full)
-	run("full/river-5ms", riverLife{cooldown: 5 * time.Millisecond}, full)
-	run("full/countersign-2", ourLife{}, full)
-	for _, cooldown := range []time.Duration{2 * time.Millisecond, 10 * time.Millisecond, 20 * time.Millisecond} {
-		run(fmt.Sprint("full/river-tuned-", cooldown), tunedRiver(cooldown), full)
+	// The loads at full speed are short, so this library runs before, between and after River's settings.
+	runAtFullSpeed := func(name string, l load) {
+		run(name+"/countersign-1", ourLife{}, l)
+		run(name+"/river", riverLife{}, l)
+		run(name+"/river-5ms", riverLife{cooldown: 5 * time.Millisecond}, l)
+		run(name+"/countersign-2", ourLife{}, l)
+		for _, cooldown := range []time.Duration{2 * time.Millisecond, 10 * time.Millisecond, 20 * time.Millisecond} {
+			run(fmt.Sprint(name, "/river-tuned-", cooldown), tunedRiver(cooldown), l)
+		}
+		run(name+"/countersign-3", ourLife{}, l)
 	}
-	run("full/countersign-3", ourLife{}, full)
+	full := load{keep: unit / 10, warmUp: unit / 8, length: unit * 3 / 10}
+	runAtFullSpeed("full", full)
+	fullWithIDs := full
+	fullWithIDs.hasIDs = true
+	runAtFullSpeed("full-ids", fullWithIDs)
 
 	// The cost of a data subject. The two loads alternate, so that a slow minute of the machine hits both.
 	labelled := full

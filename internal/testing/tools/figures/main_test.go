@@ -179,6 +179,7 @@ func TestLifeFillsItsTablesAndTheChart(t *testing.T) {
 		"stored-1x/countersign": 100, "stored-10x/countersign": 110, "stored-1x/river": 200, "stored-10x/river": 220,
 		"full/countersign-1": 1500, "full/countersign-2": 2000, "full/countersign-3": 9000,
 		"full/river": 1000, "full/river-5ms": 2500, "full/river-tuned-2ms": 3000, "full/river-tuned-20ms": 4000,
+		"full-ids/countersign-1": 1200, "full-ids/river": 900, "full-ids/river-5ms": 1600,
 	} {
 		for _, unit := range []string{"messages/s", "stored", "deleted-%"} {
 			measured = append(measured, result{life + name, unit, value})
@@ -190,8 +191,9 @@ func TestLifeFillsItsTablesAndTheChart(t *testing.T) {
 	require.NoError(t, updateDocs(docs, lifePart.tables, measured))
 	assert.Equal(t, []string{"100", "50", "200"}, cellsOf(t, docs, steadyTable, walCost.label))
 	assert.Equal(t, []string{"100", "110", "1.10", "200", "220", "2.00"}, cellsOf(t, docs, storedTable(), walCost.label))
-	assert.Equal(t, []string{"4,000"}, cellsOf(t, docs, fullTable, bestFullRate.label))
-	assert.Contains(t, cellsOf(t, docs, headlines(), "messages per second, from arrival to deletion"), "0.50")
+	assert.Equal(t, []string{"4,000", "1,600"}, cellsOf(t, docs, fullTable, bestFullRate.label))
+	assert.Contains(t, cellsOf(t, docs, headlines(), "messages per second, from arrival to deletion"), "0.75")
+	assert.Contains(t, cellsOf(t, docs, headlines(), "the same, if the job has no id"), "0.50")
 	assert.Contains(t, cellsOf(t, docs, headlines(), "the service's CPU time for such a message"), "2.00")
 
 	var chart struct {

@@ -66,9 +66,11 @@ const (
 	storedSection = "Ten times the records"
 	fullSection   = "As fast as it goes"
 
-	life     = "bench/Life/"
-	ourFull  = life + "full/countersign-*"
-	bestFull = life + "full/river*"
+	life        = "bench/Life/"
+	fullLoad    = life + "full/"
+	fullWithIDs = life + "full-ids/"
+	ourRuns     = "countersign-*"
+	riverRuns   = "river*"
 )
 
 var (
@@ -77,16 +79,28 @@ var (
 	steadyTable = costsOf(steadySection, []string{"countersign", "River", "River, tuned"}, lifeCosts,
 		life+"steady/countersign", life+"steady/river", life+"steady/river-tuned")
 
-	ourFullRate   = line("countersign", rate(ourFull, "messages/s"))
-	riverFullRate = line("River with its defaults", rate(life+"full/river", "messages/s"))
-	bestFullRate  = line("River with its best settings", largest(formatRate, bestFull, "messages/s"))
-	fullTable     = table{section: fullSection, columns: []string{"messages per second"}, rows: []row{
+	ourFullRate   = fullRates("countersign", medianOf, ourRuns)
+	riverFullRate = fullRates("River with its defaults", medianOf, "river")
+	bestFullRate  = fullRates("River with its best settings", largestOf, riverRuns)
+	fullTable     = table{section: fullSection, columns: []string{"jobs without ids", "jobs with ids"}, rows: []row{
 		ourFullRate,
 		riverFullRate,
-		line("River with 5 ms between fetches", rate(life+"full/river-5ms", "messages/s")),
+		fullRates("River with 5 ms between fetches", medianOf, "river-5ms"),
 		bestFullRate,
 	}}
 )
+
+// fullRates returns a row of fullTable, with the rate that choose picks among the runs.
+func fullRates(label string, choose func(benchmarks, unit string) value, runs string) row {
+	return line(label,
+		choose(fullLoad+runs, "messages/s").as(formatRate),
+		choose(fullWithIDs+runs, "messages/s").as(formatRate))
+}
+
+// fullRatio divides our median rate under a load by River's best.
+func fullRatio(load string) cell {
+	return quotient(medianOf(load+ourRuns, "messages/s"), largestOf(load+riverRuns, "messages/s"))
+}
 
 func storedTable() table {
 	columns := []string{"countersign", "countersign, ten times", "River", "River, ten times"}
@@ -108,7 +122,8 @@ var lifePart = part{
 	runs: []run{bench("bench", "Life$", 1)},
 	tables: []table{
 		headlines(
-			line("messages per second, from arrival to deletion", nil, quotient(medianOf(ourFull, "messages/s"), largestOf(bestFull, "messages/s"))),
+			line("messages per second, from arrival to deletion", nil, fullRatio(fullWithIDs)),
+			line("the same, if the job has no id", nil, fullRatio(fullLoad)),
 			line("the database's CPU time for such a message", nil, steadyRatio(serverCost)),
 			line("the service's CPU time for such a message", nil, steadyRatio(clientCost)),
 		),
