@@ -3,7 +3,7 @@ module github.com/countersign/countersign/brokers/rabbitmq
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270105192204-e0cfef32e190
+	github.com/countersign/countersign v0.0.0-20270106065735-fa6a7771541a
 	github.com/stretchr/testify v1.12.1
 )
 

@@ -3,8 +3,8 @@ module github.com/countersign/countersign/integrations/gin
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270105192204-e0cfef32e190
-	github.com/countersign/countersign/integrations/gorm v0.0.0-20270105192204-e0cfef32e190
+	github.com/countersign/countersign v0.0.0-20270106065735-fa6a7771541a
+	github.com/countersign/countersign/integrations/gorm v0.0.0-20270106065735-fa6a7771541a
 	github.com/gin-gonic/gin v1.12.0
 	github.com/glebarez/sqlite v1.11.0
 	github.com/stretchr/testify v1.12.1

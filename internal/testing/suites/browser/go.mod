@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/chromedp/cdproto v0.161.4
 	github.com/chromedp/chromedp v0.24.8
-	github.com/countersign/countersign v0.0.0-20270105192204-e0cfef32e190
+	github.com/countersign/countersign v0.0.0-20270106065735-fa6a7771541a
 	github.com/go-chi/chi/v5 v5.5.0
 	github.com/stretchr/testify v1.12.1
 )
