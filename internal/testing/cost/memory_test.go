@@ -1,6 +1,7 @@
 package cost_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -12,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/testing/cost"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/sqlite"
@@ -36,13 +38,15 @@ type memoryRow struct {
 	ceilingMiB int64
 	// option limits a runner that is not flat. If it is set to 1, the runner is flat.
 	option string
+	// smallItems replaces smallBacklog, if that is too small to keep the runner's slots full for a whole measurement.
+	smallItems int
 }
 
 // memoryTable has each runner. If you add one, add it here, and to "Memory" in docs/reference/limits.md.
 var memoryTable = []memoryRow{
 	{name: "worker", backlog: waitingJobs, runner: runWorker},
 	{name: "worker of flows", backlog: waitingFlows, runner: runFlows},
-	{name: "gate on jobs", backlog: waitingJobs, runner: runGate},
+	{name: "gate on jobs", backlog: waitingJobs, runner: runGate, smallItems: 3 * ack.DefaultConcurrency},
 	{name: "consumer", backlog: nothingStored, runner: runConsumer(""), ceilingMiB: 64 + 24, option: "ack.Options.Concurrency"},
 	{name: "consumer of one order key", backlog: nothingStored, runner: runConsumer("ann"), ceilingMiB: 64 + 24}, // 64 MiB wait for their key
 
@@ -69,9 +73,10 @@ func TestMemoryOfRunnersWithABacklog(t *testing.T) {
 	files := backlogFiles{folder: t.TempDir()}
 	for _, row := range memoryTable {
 		t.Run(row.name, func(t *testing.T) {
-			small := row.measure(t, files, smallBacklog, 0)
+			smallItems := cmp.Or(row.smallItems, smallBacklog)
+			small := row.measure(t, files, smallItems, 0)
 			large := row.measure(t, files, largeBacklog, 0)
-			t.Logf("%d MiB with %d payloads, %d MiB with %d", small, smallBacklog, large, largeBacklog)
+			t.Logf("%d MiB with %d payloads, %d MiB with %d", small, smallItems, large, largeBacklog)
 			if row.ceilingMiB == 0 {
 				assert.LessOrEqual(t, large, small+flatSlackMiB, "the runner is not flat")
 				return
