@@ -104,7 +104,10 @@ func reusePosition(t suite.T, s *session.Session, consume sourceConsumer) {
 	publish := func(payload string) ack.Message {
 		at := s.DB.Clock.Now().Add(time.Nanosecond) // finer than stored times
 		s.DB.Clock.Pass(sample.Day)
-		return ack.Message{ID: "orders/1", Key: "orders/1", IDIsPosition: true, Payload: []byte(payload), PublishedAt: at}
+		return ack.Message{
+			ID: "orders/1", Key: "orders/1", IDIsPosition: true, Payload: []byte(payload), PublishedAt: at,
+			Keeper: ack.KeptByBroker, // a store without package engine keeps no dead letters
+		}
 	}
 	messages := []ack.Message{publish("book")}
 	consume.expect(s, messages[0], "acknowledged", "orders/1")
