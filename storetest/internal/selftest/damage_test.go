@@ -287,8 +287,11 @@ var excusedDamages = []string{
 	`\.ListRefusedDeliveries\.OmitBefore `,
 
 	// See isOutsideTheModel in package deep.
-	`\.(FailingSince|WaitReason|ClaimedAt|EarlierAttempts)\b`,
+	`\.(FailingSince|WaitReason|ClaimedAt|EarlierAttempts|Meta)\b`,
 	`\.Claim(Effects|Occurrences)\b.*\.Label `,
+
+	// Only package engine knows data subjects, and package ack tests that a delivery gets its own back.
+	`\.AdmitDelivery\.Label `,
 
 	// This one returns no fields, and takes a key store, which a script can't copy.
 	`\.ConfirmKeyStore$`,

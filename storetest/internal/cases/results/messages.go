@@ -202,10 +202,14 @@ func compareMessages(p *Pair) {
 	}
 	p.read("ListEffects", relay.ListEffects{Owner: relay.OwnerOfKey(message.Key), ID: message.ID})
 
-	message.ID = "parked"
+	message.ID = sample.LongText("parked", relay.MaxKeyBytes)
 	p.write("SendMessages", relay.SendMessages{Messages: []relay.Message{message}})
 	for _, c := range p.write("ClaimEffects", relay.ClaimEffects{Relay: "r"}).([]relay.Claimed) {
 		p.write("SettleEffects", relay.SettleEffects{Lease: c.Lease, Failed: message.ID, Error: "too large", Park: true})
 	}
 	p.read("ListParked", relay.ListParked{})
+
+	message.ID = "held"
+	p.write("SendMessages", relay.SendMessages{Messages: []relay.Message{message}})
+	p.read("ListEffects", relay.ListEffects{Owner: relay.OwnerOfKey(message.Key)})
 }
