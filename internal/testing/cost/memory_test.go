@@ -25,7 +25,7 @@ const (
 	smallBacklog = 80
 	largeBacklog = 10 * smallBacklog
 
-	flatSlackMiB = 8 // what a flat runner may add with the large backlog, which has 180 MiB more
+	flatSlackMiB = 8 // what a flat runner may add with the large backlog, which has at least 150 MiB more
 )
 
 // A memoryRow says how much memory a runner may need while payloads of 256 KiB wait.

@@ -106,7 +106,7 @@ func reusePosition(t suite.T, s *session.Session, consume sourceConsumer) {
 		s.DB.Clock.Pass(sample.Day)
 		return ack.Message{
 			ID: "orders/1", Key: "orders/1", IDIsPosition: true, Payload: []byte(payload), PublishedAt: at,
-			Keeper: ack.KeptByBroker, // a store without package engine keeps no dead letters
+			Keeper: s.LetterKeeper(),
 		}
 	}
 	messages := []ack.Message{publish("book")}

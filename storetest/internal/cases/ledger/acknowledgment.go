@@ -103,11 +103,10 @@ func (d *testDelivery) Reject(context.Context, string) error {
 	return nil
 }
 
-// message returns a message whose broker keeps dead letters, because a ledger without package engine can't.
 func (g *gateSession) message() ack.Message {
 	return ack.Message{
 		ID: "delivery", Key: "order-1", Payload: []byte("a book"), ReceiveCount: 1, PublishedAt: g.DB.Clock.Now(),
-		Keeper: ack.KeptByBroker,
+		Keeper: g.LetterKeeper(),
 	}
 }
 
