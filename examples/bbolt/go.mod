@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270108115441-73bf8ef2b5d6
+	github.com/countersign/countersign v0.0.0-20270108125117-e0cf45d20943
 	go.etcd.io/bbolt v1.4.3
 )
 
