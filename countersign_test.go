@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/valid"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -126,4 +127,53 @@ func TestContextErrorHasNoKindOfItsCause(t *testing.T) {
 		assert.ErrorIs(t, err, context.Canceled)
 		assert.NotErrorIs(t, err, kind)
 	}
+}
+
+func TestTenantOfAContext(t *testing.T) {
+	acme := countersign.Namespace{EventStore: "shop", Name: "acme"}
+	ctx := countersign.WithTenant(t.Context(), acme)
+	for _, ctx := range []context.Context{ctx, countersign.WithDataSubject(ctx, "ann"), datasubject.ForHandler(ctx)} {
+		tenant, err := countersign.TenantOf(ctx)
+		require.NoError(t, err)
+		assert.Equal(t, acme, tenant)
+		assert.Equal(t, datasubject.HashTenant("shop", "acme"), datasubject.Of(ctx).Tenant)
+	}
+
+	for name, ctx := range map[string]context.Context{
+		"nil":            nil,
+		"never named":    t.Context(),
+		"hidden":         countersign.WithTenant(ctx, countersign.Namespace{}),
+		"default":        countersign.WithTenant(ctx, countersign.Namespace{EventStore: "shop", Name: "default"}),
+		"no event store": countersign.WithTenant(ctx, countersign.Namespace{Name: "acme"}),
+		"NUL":            countersign.WithTenant(ctx, countersign.Namespace{EventStore: "shop", Name: "a\x00"}),
+	} {
+		tenant, err := countersign.TenantOf(ctx)
+		assert.ErrorIs(t, err, countersign.ErrMalformed, name)
+		assert.Zero(t, tenant, name)
+	}
+	assert.Zero(t, datasubject.Of(countersign.WithTenant(ctx, countersign.Namespace{})))
+}
+
+func TestSetDataSubjectWorksAfterWithTenant(t *testing.T) {
+	in := func(ctx context.Context, name string) context.Context {
+		return countersign.WithTenant(ctx, countersign.Namespace{EventStore: "shop", Name: name})
+	}
+	label := func(tenant string) datasubject.Label {
+		return datasubject.Label{Subject: datasubject.Hash("ann"), Tenant: datasubject.HashTenant("shop", tenant)}
+	}
+
+	t.Run("a handler without a tenant learns it", func(t *testing.T) {
+		handler := datasubject.ForHandler(t.Context())
+		ctx := in(handler, "acme")
+		countersign.SetDataSubject(ctx, "ann")
+		assert.Equal(t, label("acme"), datasubject.Of(ctx))
+		assert.Equal(t, label("acme"), datasubject.Of(handler))
+	})
+	t.Run("a handler with a tenant keeps it", func(t *testing.T) {
+		handler := datasubject.ForHandler(in(t.Context(), "acme"))
+		ctx := in(handler, "globex")
+		countersign.SetDataSubject(ctx, "ann")
+		assert.Equal(t, label("globex"), datasubject.Of(ctx))
+		assert.Equal(t, label("acme"), datasubject.Of(handler))
+	})
 }
