@@ -36,7 +36,12 @@ type step struct {
 // Step 4 refuses that release, and those from 1c69713 to 1d212f7b, which know version 1. Release 6918a618 knows version 3.
 //
 // Step 5 begins the eighth format, and shuts out all releases up to 0.13: see fence.go.
-var steps = []step{{oldestLibrary: 1, run: createRows}, {oldestLibrary: 1}, {oldestLibrary: 1}, {oldestLibrary: 3, run: recordOnly}, {oldestLibrary: 5, run: fenceCollections}}
+//
+// Step 6 tells release 0.15 from 0.14, and shuts nobody out.
+var steps = []step{
+	{oldestLibrary: 1, run: createRows}, {oldestLibrary: 1}, {oldestLibrary: 1}, {oldestLibrary: 3, run: recordOnly},
+	{oldestLibrary: 5, run: fenceCollections}, {oldestLibrary: 5, run: recordOnly},
+}
 
 // recordOnly is a step whose only effect is its document among the versions.
 func recordOnly(context.Context, *Store) error { return nil }

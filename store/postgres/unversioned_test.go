@@ -1,6 +1,7 @@
 package postgres_test
 
 import (
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -40,6 +41,10 @@ func TestManyProcessesOpenAnUnversionedSchema(t *testing.T) {
 func TestUnversionedSchemaIsRefused(t *testing.T) {
 	parallel(t)
 	steps := postgres.Migrations()
+	changesSchema := regexp.MustCompile(`(?m)^(CREATE|ALTER|DROP|DO) `)
+	for !changesSchema.MatchString(steps[len(steps)-1].SQL) { // a schema without such a step is the current one
+		steps = steps[:len(steps)-1]
+	}
 	dsn := databaseAtStep(t, len(steps)-1)
 	pool := callersPool(t, dsn)
 	requireRefusal := func(problem string) {
@@ -71,4 +76,5 @@ func TestUnversionedSchemaIsRefused(t *testing.T) {
 		require.NoError(t, adminExec(dsn, c.undo))
 	}
 	require.NoError(t, postgres.Migrate(t.Context(), pool, nil))
+	assert.Equal(t, len(postgres.Migrations()), countVersions(t, dsn))
 }

@@ -59,13 +59,17 @@ const Twelfth Commit = "ca8f5f80317eceb507898bfffdbb924ae2140377"
 // Thirteenth is release 0.13, which has the seventh stored format.
 const Thirteenth Commit = "4fd670cb135a9e98f4d1d060257b069542b11ed1"
 
-// Newest is the only release whose examples and processes are tested with the current code.
-const Newest = Thirteenth
+// Fourteenth is release 0.14, which has the eighth stored format.
+const Fourteenth Commit = "27c560895987cf118cc9644b55806d625fc36e38"
+
+// Newest is the only release whose examples are tested with the current code, and whose processes run alongside it.
+const Newest = Fourteenth
 
 // All returns the releases, the newest first.
 func All() []Commit {
 	return []Commit{
-		Thirteenth, Twelfth, Eleventh, Tenth, Ninth, Eighth, Seventh, Sixth, Fifth, Fourth, Third, Second, First,
+		Fourteenth, Thirteenth, Twelfth, Eleventh, Tenth, Ninth, Eighth,
+		Seventh, Sixth, Fifth, Fourth, Third, Second, First,
 	}
 }
 

@@ -10,14 +10,13 @@ import (
 )
 
 // releasedSteps is how many schema steps the newest release has.
-const releasedSteps = 17
+const releasedSteps = 18
 
 // SQLite checks every row of a STRICT table for ADD COLUMN, and holds the write lock meanwhile.
 func TestNewStepsAddColumnsOnlyToSmallTables(t *testing.T) {
 	smallTables := []string{
 		"queue_triggers", "limits", "limited_triggers", "observers", "new_jobs",
 		"dead_letters", "refused_deliveries", // only failures have rows there, and those have no bodies
-		"owners", // it can be large, but all processes stop for the eighth format, and its rows have no payloads
 	}
 	addColumn := regexp.MustCompile(`(?i)ALTER\s+TABLE\s+"?` + sqlite.DefaultPrefix + `(\w+)"?\s+ADD\s`)
 	for _, step := range sqlite.Migrations()[releasedSteps:] {

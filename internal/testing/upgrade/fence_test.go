@@ -17,7 +17,6 @@ import (
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
-	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/store"
@@ -28,35 +27,28 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// withOlderProcess runs a test with a process of the newest release, on each database, on partitioned tables, and on
-// each layout of MongoDB.
+// withOlderProcess runs a test with a process of [fencedOut], on each database, on partitioned tables, and on each
+// layout of MongoDB.
 func withOlderProcess(t *testing.T, test func(t *testing.T, at processes.Place, start func() *peer.Process)) {
-	tier.Slow(t)
+	tier.Thorough(t)
 	t.Parallel()
 	for _, name := range []string{"sqlite", "postgres", "partitioned", "mongo", sharded} {
 		t.Run(name, func(t *testing.T) {
 			var at processes.Place
 			switch name {
 			case sharded:
-				at = restore(t, release.Newest.Short(), name)
+				at = restore(t, fencedOut.Short(), name)
 			case "partitioned":
 				at = newPlace(t, "postgres")
-				restorePostgres(t, at, nil, countSteps(t, release.Newest.Short(), "postgres"))
+				restorePostgres(t, at, nil, countSteps(t, fencedOut.Short(), "postgres"))
 				require.NoError(t, runSQL(t, at, backendtest.PartitionByHash(at.Name, ".")))
 				t.Cleanup(func() { assert.NoError(t, runSQL(t, at, "DROP SCHEMA "+at.Name+"_parts CASCADE")) })
 			default:
 				at = newPlace(t, name)
 			}
-			test(t, at, func() *peer.Process { return startOlder(t, at) })
+			test(t, at, func() *peer.Process { return startRelease(t, fencedOut, at, "old") })
 		})
 	}
-}
-
-func startOlder(t *testing.T, at processes.Place) *peer.Process {
-	older, err := releasedProgram(t).Start(t, peerDatabase(at), "old")
-	require.NoError(t, err)
-	do(t, older, peer.Prepare)
-	return older
 }
 
 func openSQL(t *testing.T, at processes.Place) *sql.DB {
@@ -93,7 +85,7 @@ func openForTest(t *testing.T, at processes.Place) processes.Database {
 func TestMigrationWaitsUntilTheReleaseHasStopped(t *testing.T) {
 	withOlderProcess(t, func(t *testing.T, at processes.Place, start func() *peer.Process) {
 		older := start()
-		do(t, older, peer.StartTraffic)
+		do(t, older, peer.StartTraffic, newBook(t))
 		for len(do(t, older, peer.Listed)) == 0 {
 			do(t, older, peer.AwaitTraffic)
 		}
@@ -163,6 +155,9 @@ func TestMigrationShutsOutTheUnlistedProcessesOfTheRelease(t *testing.T) {
 		assert.Contains(t, do(t, newer, peer.Work), "record/first")
 		assert.Equal(t, []string{"ended"}, do(t, newer, peer.Prune, "ended"))
 		assert.Empty(t, do(t, newer, peer.Verify))
+
+		_, err := releasedProgram(t, fencedOut).Start(t, peerDatabase(at), "restarted")
+		require.ErrorContains(t, err, "schema")
 	})
 }
 
@@ -187,7 +182,7 @@ func TestFenceLetsTheSQLOfUsersPass(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{"sqlite", "postgres"} {
 		t.Run(kind, func(t *testing.T) {
-			at := restore(t, release.Newest.Short(), kind)
+			at := restore(t, fencedOut.Short(), kind)
 			db := openForTest(t, at)
 			exec := func(ctx context.Context, sql string) (err error) {
 				if file, ok := db.(*sqlite.Store); ok {
@@ -217,7 +212,7 @@ func TestFenceLetsTheSQLOfUsersPass(t *testing.T) {
 
 // The step refuses a listed process by itself, and those that are not listed are shut out when the new release starts.
 func TestStepsByHandShutOutTheRelease(t *testing.T) {
-	tier.Slow(t)
+	tier.Thorough(t)
 	t.Parallel()
 	for _, kind := range []string{"sqlite", "postgres"} {
 		t.Run(kind, func(t *testing.T) {
@@ -229,8 +224,8 @@ func TestStepsByHandShutOutTheRelease(t *testing.T) {
 				step, table = steps[stepsql.FencedStep-1].SQL, at.Name+".store"
 			}
 			const refusal = "stop all such processes, make a backup, and start again"
-			older := startOlder(t, at)
-			do(t, older, peer.StartTraffic)
+			older := startRelease(t, fencedOut, at, "old")
+			do(t, older, peer.StartTraffic, newBook(t))
 			for len(do(t, older, peer.Listed)) == 0 {
 				do(t, older, peer.AwaitTraffic)
 			}

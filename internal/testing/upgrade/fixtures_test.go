@@ -352,6 +352,10 @@ func checkStore(t *testing.T, version string, at processes.Place, written record
 			eraseDataSubject(t, db)
 		}
 		goOn(t, db)
+		if isSince(version, release.Fourteenth) {
+			finishHeldKey(t, db)
+			repeatUndatedMessage(t, db)
+		}
 		checkRecords(t, db)
 	})
 	if version != folderOf1c69713 && !tier.IsThorough() { // the tour needs all tables, and the oldest store has had the most steps
@@ -362,6 +366,12 @@ func checkStore(t *testing.T, version string, at processes.Place, written record
 	defer func() { require.NoError(t, db.Close()) }()
 	tour.Take(t, db)
 	checkRecords(t, db)
+}
+
+// isSince reports whether a folder is that of a release or of a later one.
+func isSince(version string, first release.Commit) bool {
+	all := release.All()
+	return slices.ContainsFunc(all[:slices.Index(all, first)+1], func(c release.Commit) bool { return c.Short() == version })
 }
 
 // addOverdueTimer adds what release 1c69713 had stored, and left out of its backlog.

@@ -75,7 +75,7 @@ func TestImportIsTheSameAsMigration(t *testing.T) {
 		t.Run(version, func(t *testing.T) {
 			clock := newClock(contentOf(t, version, "sqlite").Now)
 			kinds := kindsToTest() // the engine fills the columns, in the same way on every backend
-			if version == release.Newest.Short() {
+			if version == release.Newest.Short() || version == fencedOut.Short() {
 				kinds = processes.Kinds
 			}
 			compareWithImports(t, restore(t, version, "sqlite"), fixture(t, version, exportFile), clock, kinds)

@@ -28,6 +28,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
+// mongoVersion is the current schema version on MongoDB.
+const mongoVersion = releasedMongoVersion + 1
+
 // A later release changes the schema so that this one can't use it, and does so while this process runs. The process learns it from
 // every request, and writes nothing.
 func TestRunningProcessLearnsThatTheSchemaIsTooNew(t *testing.T) {
@@ -53,7 +56,7 @@ func TestRunningProcessLearnsThatTheSchemaIsTooNew(t *testing.T) {
 			lockOut = refuseWrites
 		}
 		lockOut(t, db, at, true)
-		known := map[string]int{"sqlite": len(sqlite.Migrations()), "postgres": len(postgres.Migrations()), "mongo": 5}[at.Kind]
+		known := map[string]int{"sqlite": len(sqlite.Migrations()), "postgres": len(postgres.Migrations()), "mongo": mongoVersion}[at.Kind]
 		for name, request := range requests(db) {
 			err := request(t.Context())
 			if at.Kind == "mongo" && name == "load" {
@@ -103,7 +106,7 @@ func rename(t *testing.T, db processes.Database, at processes.Place, isNext bool
 func refuseWrites(t *testing.T, db processes.Database, _ processes.Place, isNext bool) {
 	database := db.(*mongo.Store).Database()
 	versions := database.Collection(mongo.DefaultPrefix + "schema")
-	next := bson.M{"_id": int64(6), "oldest_library": int64(6)}
+	next := bson.M{"_id": int64(mongoVersion + 1), "oldest_library": int64(mongoVersion + 1)}
 	validator := bson.M{}
 	var err error
 	if isNext {

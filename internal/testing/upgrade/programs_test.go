@@ -109,7 +109,7 @@ func buildNext(t *testing.T, folder string) string {
 		edit(source, oldest, fmt.Sprintf("$1, %d: 1", step.version))
 		add(filepath.Dir(source)+"/migrations/"+fmt.Sprintf(step.file, step.version), step.text)
 	}
-	edit("store/mongo/migrate.go", `(var steps = \[\]step\{.*)\}`, `$1, {oldestLibrary: 1, run: createRows}}`)
+	edit("store/mongo/migrate.go", `(?s)(var steps = \[\]step\{.*?,)\n\}`, `$1 {oldestLibrary: 1, run: createRows}}`)
 	overlay, err := json.Marshal(map[string]any{"Replace": replaced})
 	require.NoError(t, err)
 	list := filepath.Join(dir, "overlay.json")

@@ -22,6 +22,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
@@ -504,6 +505,33 @@ func goOn(t *testing.T, db processes.Database) {
 	assert.Equal(t, []string{"failing", "order-1", "published", "retried"}, owners, "owners with effects that were not published")
 	_, err = db.ClaimObserver(ctx, eventlog.ClaimObserver{Key: observer, Holder: "process-2"})
 	require.NoError(t, err)
+}
+
+// finishHeldKey retries the parked message of the key "held", which is then published before the one behind it.
+func finishHeldKey(t *testing.T, db processes.Database) {
+	ctx := t.Context()
+	parked := listAll(t, db, ops.Filter{Kind: "effect", State: "parked", Name: "invoices"})
+	require.Len(t, parked, 1)
+	_, err := ops.Do(ctx, db, ops.Decision{Action: ops.Retry, Subject: parked[0].Subject, Operator: "ann", Reason: "fits now"})
+	require.NoError(t, err)
+	claimed, err := db.ClaimEffects(ctx, relay.ClaimEffects{Relay: "relay-2", Kinds: []string{"invoices"}, Owners: 10})
+	require.NoError(t, err)
+	require.Len(t, claimed, 1)
+	var ids []string
+	for _, p := range claimed[0].Publications {
+		ids = append(ids, p.Effect.ID)
+	}
+	assert.Equal(t, []string{"a", "b"}, ids)
+}
+
+// repeatUndatedMessage checks that a message is known although retention has left only its id.
+func repeatUndatedMessage(t *testing.T, db processes.Database) {
+	key := once.Key{Handler: "reserve-stock", ID: "undated", BodySum: [32]byte{1, 2}, PublishedNow: true, KindSum: 7, KeepsID: true}
+	require.NoError(t, store.Atomically(t.Context(), db, func(ctx context.Context, tx store.Backend) error {
+		found, err := tx.(once.Tx).LockMessage(ctx, key)
+		assert.NotNil(t, found)
+		return err
+	}))
 }
 
 // checkRecords looks at every record.

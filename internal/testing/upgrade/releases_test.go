@@ -17,12 +17,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// releasedPeer is empty until a test needs it.
-var releasedPeer peer.Program
+// releasedPeers are empty until a test needs them. CI builds only that of the newest release.
+var releasedPeers = map[release.Commit]*peer.Program{release.Newest: new(peer.Program), fencedOut: new(peer.Program)}
 
-// releasedProgram returns the only program that CI builds inside a release.
-func releasedProgram(t *testing.T) peer.Program {
-	return buildOnce(t, &releasedPeer, func(folder string) peer.Program { return peer.BuildInto(t, folder) })
+func releasedProgram(t *testing.T, commit release.Commit) peer.Program {
+	build := func(folder string) peer.Program { return peer.BuildInto(t, commit, folder) }
+	return buildOnce(t, releasedPeers[commit], build)
 }
 
 // releasedOpen is a program for a release. It opens a store, and prints the versions if their mismatch keeps it from that.
@@ -48,8 +48,8 @@ func main() {
 }
 `
 
-// No release can open a migrated store. Those before 0.5 check that in another way than the newest one, so the last of
-// them is built too.
+// No release up to 0.13 can open a migrated store. Those before 0.5 check that in another way than the later ones, so
+// the last of them is built too.
 func TestReleaseBelowTheFloorIsRefused(t *testing.T) {
 	tier.Thorough(t)
 	t.Parallel()

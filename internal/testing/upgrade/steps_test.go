@@ -38,7 +38,10 @@ func countSteps(t *testing.T, version, kind string) (n int) {
 }
 
 // releasedMongoVersion is the schema version of the newest release on MongoDB.
-const releasedMongoVersion = 4
+const releasedMongoVersion = 5
+
+// fencedOut is the last release that a migration shuts out.
+const fencedOut = release.Thirteenth
 
 // A store can shut out a release only if that knows fewer steps than its successor.
 func TestEachReleaseAddsAStep(t *testing.T) {
@@ -55,12 +58,16 @@ func TestEachReleaseAddsAStep(t *testing.T) {
 	assert.NoError(t, versions.FindOne(t.Context(), bson.M{"_id": releasedMongoVersion + 1}).Err(), advice)
 }
 
-// A migrated store demands more steps than the newest release has, so that no release opens it.
+// A migrated store demands more steps than [fencedOut] has, and no more than the newest release has.
 func TestMigrationSetsTheFloor(t *testing.T) {
-	newest := release.Newest.Short()
 	onSQLite, onPostgres := sqlite.Migrations(), postgres.Migrations()
-	assert.Greater(t, onSQLite[len(onSQLite)-1].OldestLibrary, countSteps(t, newest, "sqlite"))
-	assert.Greater(t, onPostgres[len(onPostgres)-1].OldestLibrary, countSteps(t, newest, "postgres"))
+	for kind, floor := range map[string]int{
+		"sqlite": onSQLite[len(onSQLite)-1].OldestLibrary, "postgres": onPostgres[len(onPostgres)-1].OldestLibrary,
+	} {
+		assert.Greater(t, floor, countSteps(t, fencedOut.Short(), kind), kind)
+		assert.LessOrEqual(t, floor, countSteps(t, release.Newest.Short(), kind),
+			"a release must run alongside the one before it, as docs/reference/stability.md promises")
+	}
 }
 
 // Databases have run the steps of a release, and never run them again.

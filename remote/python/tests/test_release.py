@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from support import HANG, ROOT
 
-RELEASE = "4fd670cb135a9e98f4d1d060257b069542b11ed1"
+RELEASE = "27c560895987cf118cc9644b55806d625fc36e38"
 
 # The release's own tests that use each kind of call. Most others test only the package.
 SERVER_TESTS = [

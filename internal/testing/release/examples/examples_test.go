@@ -20,7 +20,7 @@ import (
 const root = "../../../.."
 
 // movedHelpers has the import paths of the packages that only the release's tests need, and that have moved since.
-var movedHelpers = strings.NewReplacer(`/internal/serverenv"`, `/internal/testing/serverenv"`)
+var movedHelpers = strings.NewReplacer()
 
 // The release's examples and snippets build and pass with the current library, after the upgrade steps. Files
 // that are then the same as the current ones run only in make thorough, because the other stages of CI have run them.

@@ -35,19 +35,19 @@ type Peer interface {
 // A Program is the path of a program that was built inside the release.
 type Program string
 
-// Build builds the program inside the newest release. It is removed when the test ends.
-func Build(t testing.TB) Program {
+// Build builds the program inside a release from 0.13 on. It is removed when the test ends.
+func Build(t testing.TB, commit release.Commit) Program {
 	t.Helper()
-	return BuildInto(t, t.TempDir())
+	return BuildInto(t, commit, t.TempDir())
 }
 
 // BuildInto is Build for a program that stays in a folder, so that several tests can use it.
-func BuildInto(t testing.TB, folder string) Program {
+func BuildInto(t testing.TB, commit release.Commit, folder string) Program {
 	t.Helper()
-	dir := filepath.Join(release.Checkout(t, release.Newest), "internal", "testing", "peer")
+	dir := filepath.Join(release.Checkout(t, commit), "internal", "testing", "peer")
 	require.NoError(t, os.CopyFS(dir, sources))
 	require.NoError(t, os.Remove(filepath.Join(dir, "process.go"))) // only this version starts processes
-	program := filepath.Join(folder, "released")
+	program := filepath.Join(folder, commit.Short())
 	cmd := exec.CommandContext(t.Context(), "go", "build", release.NoInlining, "-ldflags=-s", "-o", program, "./testdata") //nolint:gosec // a temporary file
 	cmd.Dir = dir
 	out, err := cmd.CombinedOutput()

@@ -1,6 +1,6 @@
 package peer
 
-// This file is also compiled inside the newest release, so it uses only what that has.
+// This file is also compiled inside releases, so it uses only what those have.
 
 import (
 	"context"

@@ -1,16 +1,21 @@
 package peer
 
-// This file is also compiled inside the newest release, so it uses only what that has.
+// This file is also compiled inside releases, so it uses only what those have.
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
@@ -19,75 +24,90 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// The verbs of [Traffic]. It needs [Prepare].
+// The verbs of [Traffic]. It needs [Prepare], and starts only once.
 const (
-	StartTraffic Verb = "traffic-start"
+	StartTraffic Verb = "traffic-start" // takes the path of the book
 	AwaitTraffic Verb = "traffic-await" // returns when each writer's next transactions have been worked off, or after a failure
-	StopTraffic  Verb = "traffic-stop"  // returns "committed ID", "worked ID" and "published ID" for all that has happened, and any failure
+	StopTraffic  Verb = "traffic-stop"  // returns any failure
+)
+
+// The events in a book.
+const (
+	Committed = "committed"
+	Worked    = "worked"
+	Published = "published"
 )
 
 const (
 	trafficWriters = 4
-	maxUnfinished  = 8 // jobs and messages of one writer, so that no backlog grows on a slow machine
+	maxUnfinished  = 4 // transactions of one writer, so that no backlog grows on a slow machine
+	bookPoll       = 5 * time.Millisecond
 )
 
-// Traffic is a running service. Its writers commit a job and an outbox message in each transaction, half of them in the opposite
-// order. A worker and a relay finish them.
+// Traffic is a running service. Its writers commit a job and an outbox message in each transaction, half of them in the
+// opposite order. A worker and a relay finish them.
+//
+// Several processes can run it on one store. They then write to the same keys, and finish each other's work. All append
+// to one file, the book, which has a line "EVENT ID PROCESS" for each event. An id is "KEY/PROCESS/NUMBER".
 type Traffic struct {
-	DB store.Backend
+	DB   store.Backend
+	Name string // unique among the processes of a book
 
-	stop    context.CancelFunc
-	running sync.WaitGroup
-	log     bytes.Buffer // read only after the runners have stopped
+	stop      context.CancelFunc
+	running   sync.WaitGroup
+	log       bytes.Buffer                 // read only after the runners have stopped
+	committed [trafficWriters]atomic.Int64 // by writer
+	book      *os.File
 
 	mu        sync.Mutex
-	changed   *sync.Cond
-	events    []string
-	finished  map[string]int // jobs and messages, by writer
+	bookRead  int64           // how many bytes of the book are in isBooked
+	isBooked  map[string]bool // by "EVENT ID"
 	isStopped bool
 	err       error
 }
 
-// Do takes no ids.
-func (t *Traffic) Do(ctx context.Context, verb Verb, _ ...string) ([]string, error) {
+// Do returns no ids.
+func (t *Traffic) Do(ctx context.Context, verb Verb, args ...string) ([]string, error) {
 	switch verb {
 	case StartTraffic:
-		t.start(ctx)
-		return nil, nil
+		return nil, t.start(ctx, args[0])
 	case AwaitTraffic:
-		return nil, t.await()
-	case StopTraffic:
-		t.update(func() { t.isStopped = true })
-		t.stop()
-		t.running.Wait()
-		if log := t.log.String(); strings.Contains(log, "deadlock") || strings.Contains(log, "level=ERROR") {
-			t.fail(errors.New(log))
+		for writer := range trafficWriters {
+			t.waitUntilFinished(t.idOf(writer, t.committed[writer].Load()+maxUnfinished))
 		}
-		return t.events, t.err
+	case StopTraffic:
+		t.stopOnce()
+	default:
+		return nil, errors.ErrUnsupported
 	}
-	return nil, errors.ErrUnsupported
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return nil, t.err
 }
 
-func writerName(n int) string { return fmt.Sprint("writer-", n) }
+func (t *Traffic) idOf(writer int, n int64) string {
+	return fmt.Sprint("writer-", writer, "/", t.Name, "/", n)
+}
 
-func (t *Traffic) start(ctx context.Context) {
-	t.changed = sync.NewCond(&t.mu)
-	t.finished = map[string]int{}
-	for n := range trafficWriters {
-		t.running.Go(func() { t.fail(t.write(ctx, writerName(n), n%2 == 0)) })
+func (t *Traffic) start(ctx context.Context, book string) (err error) {
+	t.book, err = os.OpenFile(book, os.O_CREATE|os.O_APPEND|os.O_RDWR, 0o600)
+	if err != nil {
+		return err
+	}
+	t.isBooked = map[string]bool{}
+	for writer := range trafficWriters {
+		t.running.Go(func() { t.fail(t.write(ctx, writer)) })
 	}
 
 	logger := slog.New(slog.NewTextHandler(&t.log, nil))
 	worker := occurrence.NewWorker(t.DB, Backlog(EventStore).Scope(), occurrence.WorkerOptions{Lease: occurrence.MaxLease, Logger: logger})
 	occurrence.Handle(worker, triggerID, func(_ context.Context, id string, _ occurrence.Claimed) error {
-		t.finish("worked", id)
-		return nil
+		return t.enter(Worked, id)
 	})
 	publish := relay.PublisherFunc(func(_ context.Context, p relay.Publication) error {
-		t.finish("published", string(p.Effect.Payload.Bytes))
-		return nil
+		return t.enter(Published, string(p.Effect.Payload.Bytes))
 	})
-	outbox := relay.New(t.DB, publish, relay.Options{Lease: relay.MaxLease, Logger: logger})
+	outbox := relay.New(t.DB, publish, relay.Options{Kinds: []string{EventStore}, Lease: relay.MaxLease, Logger: logger})
 	untilStopped, stop := context.WithCancel(ctx)
 	t.stop = stop
 	for _, run := range []func(context.Context) error{worker.Run, outbox.Run} {
@@ -97,16 +117,33 @@ func (t *Traffic) start(ctx context.Context) {
 			}
 		})
 	}
+	return nil
 }
 
-// write uses a queue and an outbox key of its own, so that writers can't deadlock with each other.
-func (t *Traffic) write(ctx context.Context, writer string, isJobFirst bool) error {
-	for n := 0; t.waitUntilFinished(writer, 2*n-maxUnfinished); n++ {
-		id := fmt.Sprint(writer, "/", n)
-		verbs := []Verb{Send, Record}
-		if isJobFirst {
-			slices.Reverse(verbs)
-		}
+func (t *Traffic) stopOnce() {
+	t.mu.Lock()
+	wasStopped := t.isStopped || t.stop == nil
+	t.isStopped = true
+	t.mu.Unlock()
+	if wasStopped {
+		return
+	}
+	t.stop()
+	t.running.Wait()
+	t.fail(t.book.Close())
+	if log := t.log.String(); strings.Contains(log, "deadlock") || strings.Contains(log, "level=ERROR") {
+		t.fail(errors.New(log))
+	}
+}
+
+// write uses the queue and the outbox key of a writer. All processes lock those in one order, so they can't deadlock.
+func (t *Traffic) write(ctx context.Context, writer int) error {
+	verbs := []Verb{Send, Record}
+	if writer%2 == 0 {
+		slices.Reverse(verbs)
+	}
+	for n := int64(0); n < maxUnfinished || t.waitUntilFinished(t.idOf(writer, n-maxUnfinished)); n++ {
+		id := t.idOf(writer, n)
 		err := t.transact(ctx, func(ctx context.Context, tx store.Backend) error {
 			for _, verb := range verbs {
 				if _, err := (Worker{DB: tx}).Do(ctx, verb, id); err != nil {
@@ -115,10 +152,13 @@ func (t *Traffic) write(ctx context.Context, writer string, isJobFirst bool) err
 			}
 			return nil
 		})
+		if err == nil {
+			err = t.enter(Committed, id)
+		}
 		if err != nil {
 			return fmt.Errorf("transaction %s: %w", id, err)
 		}
-		t.update(func() { t.events = append(t.events, "committed "+id) })
+		t.committed[writer].Add(1)
 	}
 	return nil
 }
@@ -131,48 +171,44 @@ func (t *Traffic) transact(ctx context.Context, body func(context.Context, store
 	return store.Atomically(ctx, t.DB, body)
 }
 
-func (t *Traffic) await() error {
-	goals := map[string]int{}
-	t.update(func() {
-		for n := range trafficWriters {
-			goals[writerName(n)] = t.finished[writerName(n)] + 2*maxUnfinished
-		}
-	})
-	for writer, goal := range goals {
-		t.waitUntilFinished(writer, goal)
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.err
+// enter appends a line to the book with one write, so that the lines of several processes don't mix.
+func (t *Traffic) enter(event, id string) error {
+	_, err := fmt.Fprintln(t.book, event, id, t.Name)
+	return err
 }
 
-// waitUntilFinished returns false if the traffic stops or fails first.
-func (t *Traffic) waitUntilFinished(writer string, count int) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for !t.isStopped && t.err == nil {
-		if t.finished[writer] >= count {
-			return true
+// waitUntilFinished waits until any processes have finished the job and the message of an id. It returns false if the
+// traffic stops or fails first.
+func (t *Traffic) waitUntilFinished(id string) bool {
+	for ; ; time.Sleep(bookPoll) {
+		if isFinished, isRunning := t.lookUp(id); isFinished || !isRunning {
+			return isRunning
 		}
-		t.changed.Wait()
 	}
-	return false
 }
 
-func (t *Traffic) finish(how, id string) {
-	t.update(func() {
-		t.events = append(t.events, how+" "+id)
-		t.finished[namespaceOf(id).Name]++
-	})
+func (t *Traffic) lookUp(id string) (isFinished, isRunning bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.isStopped || t.err != nil {
+		return false, false
+	}
+	lines := bufio.NewReader(io.NewSectionReader(t.book, t.bookRead, 1<<30))
+	for {
+		line, err := lines.ReadString('\n')
+		if err != nil {
+			if !errors.Is(err, io.EOF) {
+				t.err = err
+			}
+			return t.isBooked[Worked+" "+id] && t.isBooked[Published+" "+id], t.err == nil
+		}
+		t.bookRead += int64(len(line))
+		t.isBooked[line[:strings.LastIndexByte(line, ' ')]] = true
+	}
 }
 
 func (t *Traffic) fail(err error) {
-	t.update(func() { t.err = errors.Join(t.err, err) })
-}
-
-func (t *Traffic) update(change func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	change()
-	t.changed.Broadcast()
+	t.err = errors.Join(t.err, err)
 }

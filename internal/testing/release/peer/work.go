@@ -1,6 +1,6 @@
 package peer
 
-// This file is also compiled inside the newest release, so it uses only what that has.
+// This file is also compiled inside releases, so it uses only what those have.
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
@@ -55,6 +56,12 @@ const (
 	Verify  Verb = "verify"  // returns what is wrong with the store
 )
 
+// These verbs take the id of one flow, run it as far as it can go, and return "STEP ID" for each step that has run.
+const (
+	StartFlow  Verb = "flow-start"  // runs the step reserve, after which the flow waits
+	SignalFlow Verb = "flow-signal" // runs the step ship
+)
+
 // EventStore has the events, and the jobs of Record. An id "a/b" is in the namespace "a".
 const EventStore = "peers"
 
@@ -73,6 +80,8 @@ func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string
 		return nil, w.prepare(ctx)
 	case Work:
 		return w.work(ctx)
+	case StartFlow, SignalFlow:
+		return w.runFlow(ctx, verb, ids[0])
 	case Publish:
 		return w.publish(ctx)
 	case Prune:
@@ -225,6 +234,36 @@ func (w Worker) work(ctx context.Context) (done []string, err error) {
 			done = append(done, strings.Trim(string(job.Payload), `"`))
 		}
 	}
+}
+
+func (w Worker) runFlow(ctx context.Context, verb Verb, id string) (steps []string, err error) {
+	checkout, paid := flow.Define[string, string]("peer", flow.Options{}), flow.NewSignal[string]("paid")
+	if verb == StartFlow {
+		_, err = checkout.Start(ctx, w.DB, id, &occurrence.RecordOptions{ID: id})
+	} else {
+		err = paid.Send(ctx, w.DB, checkout.Ref(id), id)
+	}
+	if err != nil {
+		return nil, err
+	}
+	worker := occurrence.NewWorker(w.DB, countersign.DefaultScope(), occurrence.WorkerOptions{Concurrency: 1})
+	checkout.Handle(worker, func(f *flow.Run, id string) (string, error) {
+		step := func(name string) (string, error) {
+			return flow.Step(f, name, func(context.Context, string) (string, error) {
+				steps = append(steps, name+" "+id)
+				return id, nil
+			})
+		}
+		if _, err := step("reserve"); err != nil {
+			return "", err
+		}
+		if _, err := paid.AwaitOnly(f, "payment", 24*time.Hour); err != nil {
+			return "", err
+		}
+		return step("ship")
+	})
+	_, err = worker.RunDue(ctx)
+	return steps, err
 }
 
 // prune returns the namespaces in which it has pruned something.

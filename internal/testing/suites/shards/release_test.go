@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
@@ -20,11 +21,12 @@ import (
 
 func init() { testStoreOfRelease = converter.testRelease }
 
-// The newest release has written the store, and nobody has stopped its process. Two conversions finish what a killed one has begun.
+// Release 0.13, the last that a migration shuts out, has written the store, and nobody has stopped its process. Two
+// conversions finish what a killed one has begun.
 func (v converter) testRelease(t *testing.T) {
 	const database = "release"
 	where := address(v.Routers[0].Host, database)
-	released := peer.Build(t)
+	released := peer.Build(t, release.Thirteenth)
 	v.testShardedRelease(t, released)
 	v.testWriteInTheGap(t, released, "sharded", "sharded")
 	v.testWriteInTheGap(t, released, "mongo", "events")
