@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
@@ -76,8 +77,11 @@ func rewardCustomers(accounts *durable.Host[Account, Request, Event]) relay.Publ
 		inbox := durable.Inbox{ID: p.ID, Fingerprint: durable.FingerprintPayload(p.Effect.Payload), PublishedNow: true}
 		earn := Request{Meta{At: time.Now().UTC(), By: "shop"}, Earn{Cents: paid.Cents}}
 		_, err := accounts.Handle(ctx, durable.Grant{Owner: accountMachine.IDPrefix + paid.Customer}, inbox, earn)
+		if _, isClosed := errors.AsType[*durable.ClosedError](err); isClosed {
+			return relay.Rejected(err) // drops the points, which a closed account can't use
+		}
 		if durable.RefusesDelivery(err) {
-			return relay.Rejected(err)
+			return relay.Never(err) // parks the message for an operator, because the customer has earned the points
 		}
 		return err
 	}

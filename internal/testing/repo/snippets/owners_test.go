@@ -195,6 +195,7 @@ func changeOrderWithRows(ctx context.Context, db once.Database[*sqlite.Tx], msg 
 			switch {
 			case errors.Is(err, durable.ErrUnchanged): // a success without events, like a duplicate
 			case durable.RefusesDelivery(err):
+				slog.WarnContext(ctx, "a command is refused", "error", err)
 				return false, once.Refuse(err) // rolls back all commands of the message
 			case err != nil:
 				return false, err

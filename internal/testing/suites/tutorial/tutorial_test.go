@@ -1,6 +1,8 @@
 package tutorial
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"go/format"
 	"os"
 	"os/exec"
@@ -13,7 +15,10 @@ import (
 	// These keep the modules that the tutorial needs in go.mod.
 	_ "github.com/countersign/countersign/brokers/natsjetstream"
 	_ "github.com/countersign/countersign/countersigntest/sqlitetest"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/sqlite"
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -62,7 +67,58 @@ func TestTutorial(t *testing.T) {
 	// The page leaves these to the browser.
 	assert.Contains(t, r.curl(t, "curl -i localhost:8081/console/"), "HTTP/1.1 401")
 	assert.Contains(t, r.curl(t, "curl -u ada:secret localhost:8081/console/"), "confirm")
+
+	r.payBeforeOrdering(t)
+	r.publishUnreadable(t)
 	r.shop.interrupt(t)
+	r.checkBooks(t)
+}
+
+// payBeforeOrdering lets the bank's webhook overtake its order, and repeats it as a bank does.
+func (r *reader) payBeforeOrdering(t *testing.T) {
+	order := fmt.Sprintf("%.8x", sha256.Sum256([]byte(`"ann" early`)))
+	pay := func(key string) string {
+		return r.curl(t, "curl -i -H 'Idempotency-Key: "+key+"' -d reference=r5 localhost:8080/payments/"+order)
+	}
+	require.Contains(t, pay("p5"), "HTTP/1.1 503")
+	require.Contains(t, r.curl(t, "curl -X POST -u ann: -H 'Idempotency-Key: early' localhost:8080/orders"), order)
+	require.Contains(t, pay("p5"), "thank you")
+	r.shop.await(t, "ann has 10 points")
+	require.Contains(t, pay("another key"), "thank you", "the same payment, which must not be refunded")
+}
+
+const unreadable = "<order>of a bad deployment</order>"
+
+// publishUnreadable expects the alarm to count that message, in addition to the page's quarantined job.
+func (r *reader) publishUnreadable(t *testing.T) {
+	connection, err := nats.Connect(r.addresses[brokerAddress])
+	require.NoError(t, err)
+	defer connection.Close()
+	_, err = connection.Request("orders.shipped", []byte(unreadable), patience) // the stream answers
+	require.NoError(t, err)
+	const alarm = "records that need an operator: 2"
+	for tooLate := time.Now().Add(patience); !strings.Contains(r.curl(t, "curl localhost:8081/alerts"), alarm); {
+		require.True(t, time.Now().Before(tooLate), "the message raises no alarm:\n%s", r.shop.logged())
+		time.Sleep(100 * time.Millisecond)
+	}
+}
+
+// checkBooks reads the database of the stopped shop.
+func (r *reader) checkBooks(t *testing.T) {
+	db, err := sqlite.Open(t.Context(), filepath.Join(r.folder, "shop.db"), nil)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, db.Close()) }()
+	read := func(query string) (text string) {
+		require.NoError(t, db.DB().QueryRowContext(t.Context(), query).Scan(&text), query)
+		return text
+	}
+	assert.Equal(t, "ann 10,bob 10", read("SELECT group_concat(customer || ' ' || points ORDER BY customer) FROM points"))
+	assert.Contains(t, read("SELECT bytes FROM countersign_dead_letter_parts"), unreadable)
+	refunds := occurrence.Define[string]("refund", occurrence.JobOptions{})
+	for reference, isRefunded := range map[string]bool{"r3": false, "r3b": true, "r4": false, "r5": false} {
+		_, err := refunds.Ref(reference).Read(t.Context(), db)
+		assert.Equal(t, isRefunded, err == nil, "the refund of %s: %v", reference, err)
+	}
 }
 
 func (r *reader) run(t *testing.T, c command) {

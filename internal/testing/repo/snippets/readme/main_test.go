@@ -5,7 +5,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // outputOfRun runs the program, and returns what it has logged.
@@ -23,4 +25,11 @@ func TestSecondRunGetsTheAnswerAndSendsNoInvoice(t *testing.T) {
 	t.Chdir(t.TempDir())
 	assert.Equal(t, "confirmed <nil>\ninvoice for order-42\n<nil>\n", outputOfRun())
 	assert.Equal(t, "confirmed <nil>\n<nil>\n", outputOfRun())
+
+	db, err := sqlite.Open(t.Context(), "shop.db", nil)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, db.Close()) }()
+	var orders string
+	require.NoError(t, db.DB().QueryRowContext(t.Context(), "SELECT group_concat(id) FROM orders").Scan(&orders))
+	assert.Equal(t, "order-42", orders)
 }

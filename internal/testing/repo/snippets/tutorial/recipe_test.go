@@ -20,6 +20,13 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
+func newRequest(ctx context.Context, name, path string) *http.Request {
+	request := httptest.NewRequestWithContext(ctx, http.MethodPost, path, nil)
+	request.SetBasicAuth(name, "")
+	request.Header.Set("Idempotency-Key", name)
+	return request
+}
+
 // post sends a request to the routes of the page's main.go.
 func post(ctx context.Context, p *recipe.Process, name, path string) error {
 	api := http.NewServeMux()
@@ -28,11 +35,8 @@ func post(ctx context.Context, p *recipe.Process, name, path string) error {
 	bank := idempotency.Options{Caller: idempotency.OneCaller, On4xx: idempotency.RollBackRows}
 	api.Handle("POST /payments/{order}", idempotency.Handler(p.DB, receivePayment, bank))
 
-	request := httptest.NewRequestWithContext(ctx, http.MethodPost, path, nil)
-	request.SetBasicAuth(name, "")
-	request.Header.Set("Idempotency-Key", name)
 	response := httptest.NewRecorder()
-	api.ServeHTTP(response, request)
+	api.ServeHTTP(response, newRequest(ctx, name, path))
 	switch {
 	case response.Header().Get("Retry-After") != "":
 		return errors.New(response.Body.String())
@@ -46,17 +50,14 @@ func orders(name string) recipe.Message {
 	return func(ctx context.Context, p *recipe.Process, _ time.Time) error { return post(ctx, p, name, "/orders") }
 }
 
+// pays needs no stored order, so a payment can come first.
 func pays(name string) recipe.Message {
 	return func(ctx context.Context, p *recipe.Process, _ time.Time) error {
-		var id string
-		if err := p.SQL.QueryRowContext(ctx, "SELECT id FROM orders WHERE customer = ?", name).Scan(&id); err != nil {
-			return err
-		}
-		return post(ctx, p, name, "/payments/"+id)
+		return post(ctx, p, name, "/payments/"+orderID(newRequest(ctx, name, "/orders"))+"?reference=of-"+name)
 	}
 }
 
-// newShop has a mail provider and a broker that recognise idempotency keys.
+// newShop has a mail provider, a bank and a broker that recognise idempotency keys.
 func newShop(t *testing.T) recipe.Recipe {
 	output := log.Writer()
 	log.SetOutput(io.Discard)
@@ -75,6 +76,10 @@ func newShop(t *testing.T) recipe.Recipe {
 		Old:            deployMail,
 		Deploy: func(p *recipe.Process) error {
 			Checkout.Handle(p.Service.Worker, checkout(p.DB))
+			Refund.Handle(p.Service.Worker, func(ctx context.Context, reference string, job occurrence.Claimed) error {
+				p.Books.AddOnce("refund "+reference, job.GlobalID)
+				return refund(ctx, reference, job)
+			})
 			p.Publish = func(publication relay.Publication) {
 				var order Order
 				assert.NoError(t, json.Unmarshal(publication.Effect.Payload.Bytes, &order))
@@ -85,20 +90,21 @@ func newShop(t *testing.T) recipe.Recipe {
 	}
 }
 
-// Ann pays in time, and Bob too late.
+// Ann pays in time, and Bob too late. Cleo's payment arrives before her order.
 func TestRecipeTutorial(t *testing.T) {
 	r := newShop(t)
 	r.KeysExpire = true
 	r.Steps = []recipe.Step{
 		recipe.At(0, orders("ann"), orders("bob")),
-		recipe.At(3*time.Hour, pays("ann")),
+		recipe.At(3*time.Hour, pays("ann"), pays("cleo"), orders("cleo")),
 		recipe.At(2*recipe.Day, pays("bob")),
 	}
 	r.Rows = "SELECT 'order of ' || customer FROM orders UNION ALL SELECT quantity || ' in stock' FROM stock"
 	r.Want = []string{
 		"order of ann", "mail to ann", "shipped to ann",
-		"order of bob", "mail to bob", "refused bob",
-		"99 in stock",
+		"order of bob", "mail to bob", "refund of-bob",
+		"order of cleo", "mail to cleo", "shipped to cleo",
+		"98 in stock",
 	}
 	r.Check(t)
 }
@@ -133,10 +139,17 @@ func ordersByNumber(name string) recipe.Message {
 
 // Bob's lost request overtakes Ann's, so her order gets another number, and its shipment another idempotency key.
 func TestRecipeMistakeOrdersAreNumbered(t *testing.T) {
+	annPays := func(ctx context.Context, p *recipe.Process, _ time.Time) error {
+		var id string
+		if err := p.SQL.QueryRowContext(ctx, "SELECT id FROM orders WHERE customer = 'ann'").Scan(&id); err != nil {
+			return err
+		}
+		return post(ctx, p, "ann", "/payments/"+id+"?reference=of-ann")
+	}
 	r := newShop(t)
 	r.Steps = []recipe.Step{
 		recipe.At(0, ordersByNumber("ann"), ordersByNumber("bob")),
-		recipe.At(3*time.Hour, pays("ann")),
+		recipe.At(3*time.Hour, annPays),
 	}
 	r.Want = []string{"mail to ann", "mail to bob", "shipped to ann"}
 	r.Expect(t, recipe.Restores, "extra: shipped to ann")

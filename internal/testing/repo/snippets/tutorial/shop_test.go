@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	sqlite "github.com/countersign/countersign/internal/testing/harness/recipe" // so that Postgres can run it too
 	"github.com/countersign/countersign/occurrence"
@@ -78,6 +77,7 @@ func sendConfirmation(ctx context.Context, order Order, job occurrence.Claimed) 
 var (
 	Checkout   = flow.Define[Order, string]("checkout", flow.Options{Strict: true})
 	Paid       = flow.NewSignal[string]("paid")
+	Refund     = occurrence.Define[string]("refund", occurrence.JobOptions{})
 	ErrSoldOut = flow.NewError("sold out") // ends the flow; other errors are retried
 )
 
@@ -114,17 +114,23 @@ func release(ctx context.Context, tx *sqlite.Tx, _ int) error {
 	return err
 }
 
-// receivePayment is the bank's webhook.
+// receivePayment is the bank's webhook. Each payment reaches its order or is refunded.
 func receivePayment(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
-	err := Paid.Send(r.Context(), tx, Checkout.Ref(r.PathValue("order")), r.FormValue("reference"))
-	if errors.Is(err, countersign.ErrRefused) { // the order has ended, or does not exist
-		return once.Refuse(errors.New("no order waits for this payment")) // 409, also for each retry
+	ctx, reference := r.Context(), r.FormValue("reference") // the bank's id of the payment
+	_, err := Paid.SendOnce(ctx, tx, Checkout.Ref(r.PathValue("order")), reference, reference)
+	if _, isLate := errors.AsType[*flow.TooLateError](err); isLate { // the order has ended, or is already paid
+		_, err = Refund.Record(ctx, tx, reference, &occurrence.RecordOptions{ID: reference})
 	}
 	if err != nil {
-		return err
+		return err // the bank gets 503 and tries again, also if the order does not exist yet
 	}
 	_, err = fmt.Fprintln(w, "thank you")
 	return err
+}
+
+func refund(ctx context.Context, reference string, job occurrence.Claimed) error {
+	log.Println("refunding payment", reference) // call your bank, with job.GlobalID as the idempotency key
+	return nil
 }
 
 // announce is a step of the flow. Messages with the same Key are published in order.
