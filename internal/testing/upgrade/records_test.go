@@ -514,14 +514,15 @@ func finishHeldKey(t *testing.T, db processes.Database) {
 	require.Len(t, parked, 1)
 	_, err := ops.Do(ctx, db, ops.Decision{Action: ops.Retry, Subject: parked[0].Subject, Operator: "ann", Reason: "fits now"})
 	require.NoError(t, err)
-	claimed, err := db.ClaimEffects(ctx, relay.ClaimEffects{Relay: "relay-2", Kinds: []string{"invoices"}, Owners: 10})
-	require.NoError(t, err)
-	require.Len(t, claimed, 1)
-	var ids []string
-	for _, p := range claimed[0].Publications {
-		ids = append(ids, p.Effect.ID)
+	for _, id := range []string{"a", "b"} { // a retried message is claimed alone
+		claimed, err := db.ClaimEffects(ctx, relay.ClaimEffects{Relay: "relay-2", Kinds: []string{"invoices"}, Owners: 10})
+		require.NoError(t, err)
+		require.Len(t, claimed, 1)
+		require.Equal(t, id, claimed[0].Publications[0].Effect.ID)
+		published := []relay.Result{{EffectID: id, Outcome: durable.Applied}}
+		_, err = db.SettleEffects(ctx, relay.SettleEffects{Lease: claimed[0].Lease, Results: published})
+		require.NoError(t, err)
 	}
-	assert.Equal(t, []string{"a", "b"}, ids)
 }
 
 // repeatUndatedMessage checks that a message is known although retention has left only its id.
