@@ -39,7 +39,7 @@ func Migrate(ctx context.Context, db *sql.DB, opts *Options) error {
 // The steps need SQLite 3.42. For the sqlite3 shell, use what "countersign migrate -dry-run" prints.
 //
 // Step 18 fails while a process of an older release is live. If the file has been used, the next [Open] or [New] sets
-// up the fence against the others: see docs/run/fence.md.
+// up the fence against the others: see "The fence" in CHANGELOG.md.
 func Migrations() []Migration {
 	all, err := MigrationsWithPrefix(DefaultPrefix)
 	if err != nil {

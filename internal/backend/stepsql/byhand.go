@@ -10,6 +10,7 @@ import (
 //
 // The conditions for a live process are those of presence.List in the engine.
 
+// liveProcess is a part of a released step, so its text never changes.
 const liveProcess = "countersign: a process still uses this store with release 0.13 or older, and the migration " +
 	"would shut it out: stop all such processes, make a backup, and start again. See docs/run/fence.md"
 

@@ -140,7 +140,7 @@ func TestOldProcessesCannotWrite(t *testing.T) {
 	})
 }
 
-// Nothing in a SQLite file can stop this process. docs/run/upgrading.md says to stop it.
+// Nothing in a SQLite file can stop this process. CHANGELOG.md says to stop it.
 func TestOldProcessWithoutConnectionsWritesValidRecords(t *testing.T) {
 	tier.Thorough(t)
 	t.Parallel()
