@@ -57,6 +57,17 @@ func pays(name string) recipe.Message {
 	}
 }
 
+// paysFirst lets the bank's webhook overtake the order.
+func paysFirst(name string) recipe.Message {
+	return func(ctx context.Context, p *recipe.Process, sentAt time.Time) error {
+		asksForRetry := pays(name)(ctx, p, sentAt) != nil
+		if err := orders(name)(ctx, p, sentAt); err != nil || !asksForRetry {
+			return err
+		}
+		return pays(name)(ctx, p, sentAt)
+	}
+}
+
 // newShop has a mail provider, a bank and a broker that recognise idempotency keys.
 func newShop(t *testing.T) recipe.Recipe {
 	output := log.Writer()
@@ -96,7 +107,7 @@ func TestRecipeTutorial(t *testing.T) {
 	r.KeysExpire = true
 	r.Steps = []recipe.Step{
 		recipe.At(0, orders("ann"), orders("bob")),
-		recipe.At(3*time.Hour, pays("ann"), pays("cleo"), orders("cleo")),
+		recipe.At(3*time.Hour, pays("ann"), paysFirst("cleo")),
 		recipe.At(2*recipe.Day, pays("bob")),
 	}
 	r.Rows = "SELECT 'order of ' || customer FROM orders UNION ALL SELECT quantity || ' in stock' FROM stock"
