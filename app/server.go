@@ -186,3 +186,33 @@ func (s *Service) onlyProbes(api http.Handler) http.Handler {
 		}
 	})
 }
+
+// LimitRequests returns a handler that lets at most limit requests into next at a time. It answers the others at once,
+// with the status 503 and a Retry-After of one second. Without a limit, clients that retry can keep a service
+// overloaded long after a burst.
+//
+// Keep health probes and long streams outside the limit, and give the server a ReadTimeout, because a slow client holds
+// a slot. docs/run/scaling.md says how to choose the limit.
+//
+// LimitRequests panics with a [*countersign.MalformedError] if limit is below 1 or next is nil, so that the program
+// does not start.
+func LimitRequests(limit int, next http.Handler) http.Handler {
+	if limit < 1 {
+		reason := fmt.Sprintf("is %d: allow at least one request", limit)
+		panic(&countersign.MalformedError{Field: "limit of app.LimitRequests", Reason: reason})
+	}
+	if next == nil {
+		panic(&countersign.MalformedError{Field: "handler of app.LimitRequests", Reason: "is nil"})
+	}
+	slots := make(chan struct{}, limit)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+			next.ServeHTTP(w, r)
+		default:
+			w.Header().Set("Retry-After", "1")
+			http.Error(w, "the service is busy", http.StatusServiceUnavailable)
+		}
+	})
+}

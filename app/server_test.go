@@ -7,9 +7,11 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/observe"
 	"github.com/stretchr/testify/assert"
@@ -121,4 +123,39 @@ func TestServerWithACertificateServesTLS(t *testing.T) {
 	require.NoError(t, response.Body.Close())
 	assert.Equal(t, http.StatusNotFound, response.StatusCode)
 	require.NoError(t, stop())
+}
+
+func TestLimitTurnsAwayOnlyTheExcess(t *testing.T) {
+	const limit = 3
+	hasBegun := make(chan struct{}, limit+1)
+	mayEnd := make(chan struct{})
+	handler := app.LimitRequests(limit, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		hasBegun <- struct{}{}
+		<-mayEnd
+	}))
+	post := func() *httptest.ResponseRecorder {
+		w := httptest.NewRecorder()
+		handler.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/orders", nil))
+		return w
+	}
+	var requests sync.WaitGroup
+	for range limit {
+		requests.Go(func() { assert.Equal(t, http.StatusOK, post().Code) })
+		<-hasBegun
+	}
+	excess := post()
+	assert.Equal(t, http.StatusServiceUnavailable, excess.Code)
+	assert.Equal(t, "1", excess.Header().Get("Retry-After"))
+	close(mayEnd)
+	requests.Wait()
+	assert.Equal(t, http.StatusOK, post().Code)
+}
+
+func TestLimitRequestsRefusesMistakes(t *testing.T) {
+	for limit, next := range map[int]http.Handler{0: http.NotFoundHandler(), -1: http.NotFoundHandler(), 1: nil} {
+		func() {
+			defer func() { assert.IsType(t, new(countersign.MalformedError), recover()) }()
+			app.LimitRequests(limit, next)
+		}()
+	}
 }
