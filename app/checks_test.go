@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/app"
+	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
@@ -191,4 +192,27 @@ func TestSmallPoolIsReported(t *testing.T) {
 			assert.Empty(t, log.warnings(), c)
 		}
 	}
+}
+
+func TestSettleReportsJobsThatTheServiceWillNeverRun(t *testing.T) {
+	acme := countersign.Namespace{EventStore: "shop", Name: "acme"}.Scope()
+	onEachBackend(t, func(t *testing.T, db store.Backend, _ clock) {
+		log := new(journal)
+		service := app.New(db, app.Options{Scope: countersign.Scope{EventStore: "shop"}, Keep: app.Forever, Logger: log.logger()})
+		mail.Handle(service.Worker, ignoreMail)
+		settleAfter := func(job *occurrence.Job[string], o occurrence.RecordOptions) {
+			_, err := job.Record(t.Context(), db, "ann", &o)
+			require.NoError(t, err)
+			countersigntest.Settle(t, service)
+		}
+		settleAfter(mail, occurrence.RecordOptions{Scope: acme, Delay: time.Hour})
+		assert.Empty(t, log.warnings())
+		for range 2 {
+			settleAfter(mail, occurrence.RecordOptions{})
+			log.requireOne(t, "a queue that this service does not work on", "trigger=mail")
+		}
+		settleAfter(occurrence.Define[string]("letter", occurrence.JobOptions{}), occurrence.RecordOptions{Scope: acme})
+		require.Len(t, log.warnings(), 2)
+		assert.Contains(t, log.warnings()[1], "no handler for their kind")
+	})
 }

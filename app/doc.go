@@ -6,8 +6,10 @@
 //	service := app.New(db, app.Options{Publisher: publisher, Keep: 30 * 24 * time.Hour})
 //	sendInvoice.Handle(service.Worker, mailInvoice)
 //	service.Add(consumeOrders) // any func(context.Context) error
+//	service.Follow(sales)      // a projection or an observer
 //
 //	mux.Handle("GET /healthz", service.Health())
+//	mux.Handle("/", app.LimitRequests(32, api))
 //	service.Serve(&http.Server{Addr: ":8080", Handler: mux})
 //	return service.Run(ctx) // nil after a clean stop
 //

@@ -24,7 +24,7 @@ func TestServiceOutlivesTheObserverOfADroppedTenant(t *testing.T) {
 		ignore := func(context.Context, eventlog.Delivery) error { return nil }
 		observer, err := eventlog.NewObserver(db, ignore, eventlog.ObserverOptions{Name: "webhooks", Sequence: eventlog.Log(acme), Logger: log.logger()})
 		require.NoError(t, err)
-		service.Add(observer.Run)
+		service.Follow(observer)
 		stop := start(t, service)
 		synctest.Wait()
 

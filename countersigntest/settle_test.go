@@ -9,8 +9,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
@@ -93,6 +95,33 @@ func TestSettleNamesWorkThatNeverEnds(t *testing.T) {
 			countersigntest.Settle(t, quietService(db, echo))
 		}), `does not settle: outbox messages of kind "echo"`)
 	})
+}
+
+func TestHelpersNameAnObserverThatFeedsItself(t *testing.T) {
+	for _, isSettle := range []bool{true, false} {
+		assert.Contains(t, failures(t, func(t testing.TB) {
+			test := countersigntest.Memory(t)
+			db := test.Open()
+			types := []eventlog.EventType{{ID: "echo", Schema: []byte("true")}}
+			_, err := db.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: types})
+			require.NoError(t, err)
+			log := eventlog.Log(countersign.Namespace{EventStore: "shop", Name: "acme"})
+			echo := func(ctx context.Context, _ eventlog.Delivery) error {
+				_, err := eventlog.NewClient(db, log).Append(ctx, eventlog.Event{Type: "echo", Source: "a", Content: []byte("1")})
+				return err
+			}
+			observer, err := eventlog.NewObserver(db, echo, eventlog.ObserverOptions{Name: "echoes", Sequence: log})
+			require.NoError(t, err)
+			require.NoError(t, echo(t.Context(), eventlog.Delivery{}))
+			service := app.New(db, app.Options{Keep: app.Forever})
+			service.Follow(observer)
+			if isSettle {
+				countersigntest.Settle(t, service)
+			} else {
+				test.RunFlows(service.Worker)
+			}
+		}), `does not settle: deliveries to "echoes"`)
+	}
 }
 
 func TestSettleRefusesMistakes(t *testing.T) {

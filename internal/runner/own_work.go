@@ -34,10 +34,11 @@ type OwnWork struct {
 	kinds map[TaskKind]struct{}
 }
 
-// A TaskKind is a kind of jobs or of outbox messages.
+// A TaskKind is a kind of jobs or of outbox messages, or the name of an observer.
 type TaskKind struct {
-	Name      string
-	IsMessage bool
+	Name       string
+	IsMessage  bool
+	IsObserver bool
 }
 
 // A workName is what an [OwnWork] remembers: either a cause, or a kind and an id.
