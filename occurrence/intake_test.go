@@ -240,16 +240,40 @@ func TestLeasedJobsLeaveOtherKindsTheirShare(t *testing.T) {
 	})
 }
 
-func TestLeasedJobsThatHangLeaveOtherKindsAnExtraPlace(t *testing.T) {
+func TestLeasedJobsThatHangLeaveOtherKindsASpareSlot(t *testing.T) {
 	inIntakePod(t, intakeSetup{}, func(p *intakePod) {
 		for i := range occurrence.DefaultConcurrency {
 			p.record(p.mail, p.db, fmt.Sprint(i), time.Minute)
 		}
 		require.Len(p, p.runs(), occurrence.DefaultConcurrency)
 		p.record(p.print, p.other, "page", 0)
-		time.Sleep(2500 * time.Millisecond)
+		time.Sleep(900 * time.Millisecond)
 		assert.Contains(p, p.ids(), "page")
 	})
+}
+
+func TestLeasedJobsLeaveAQuarterOfTheSlotsToClaims(t *testing.T) {
+	for slots, want := range map[int]int{1: 0, 2: 1, 8: 6, 0: 24} {
+		inIntakePod(t, intakeSetup{worker: occurrence.WorkerOptions{Concurrency: slots}}, func(p *intakePod) {
+			leased := 0
+			require.NoError(p, p.db.InTx(p.Context(), func(ctx context.Context, tx *memory.Tx) error {
+				for range 40 {
+					recorded, err := p.mail.Record(ctx, tx, time.Minute, nil)
+					require.NoError(p, err)
+					job, err := tx.ReadOccurrence(ctx, occurrence.ReadOccurrence{ID: recorded.ID})
+					require.NoError(p, err)
+					if job.State == occurrence.InProgress {
+						leased++
+					}
+				}
+				_, err := p.print.Record(ctx, tx, time.Minute, &occurrence.RecordOptions{ID: "urgent", Priority: 1})
+				return err
+			}))
+			time.Sleep(200 * time.Millisecond)
+			assert.Equal(p, want, leased, "%d slots", slots)
+			assert.Contains(p, p.ids(), "urgent", "%d slots", slots)
+		})
+	}
 }
 
 func TestLeasedAndClaimedJobsKeepTheWorkersConcurrency(t *testing.T) {

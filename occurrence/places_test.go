@@ -1,6 +1,7 @@
 package occurrence_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,17 +28,18 @@ type crowd struct {
 	t      *testing.T
 	worker *occurrence.Worker
 
-	mu       sync.Mutex
-	running  map[string]int
-	started  map[string]int
-	claims   []occurrence.ClaimOccurrences
-	warnings []string
+	mu        sync.Mutex
+	running   map[string]int
+	started   map[string]int
+	all, peak int // of running handlers
+	claims    []occurrence.ClaimOccurrences
+	warnings  []string
 }
 
 const hangs = 100 * time.Hour
 
 func crowdKind(name string) *occurrence.Job[time.Duration] {
-	return occurrence.Define[time.Duration](name, occurrence.JobOptions{Concurrency: 100})
+	return occurrence.Define[time.Duration](name, occurrence.JobOptions{})
 }
 
 func newCrowd(t *testing.T, concurrency int, kinds ...string) *crowd {
@@ -56,6 +58,8 @@ func (c *crowd) handle(ctx context.Context, length time.Duration, job occurrence
 	c.mu.Lock()
 	c.running[job.Trigger]++
 	c.started[job.Trigger]++
+	c.all++
+	c.peak = max(c.peak, c.all)
 	c.mu.Unlock()
 	waiting, cancel := context.WithTimeout(ctx, length)
 	defer cancel()
@@ -63,6 +67,7 @@ func (c *crowd) handle(ctx context.Context, length time.Duration, job occurrence
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.running[job.Trigger]--
+	c.all--
 	if c.running[job.Trigger] == 0 {
 		delete(c.running, job.Trigger)
 	}
@@ -84,10 +89,8 @@ func (c *crowd) Write(line []byte) (int, error) {
 }
 
 func (c *crowd) add(kind string, jobs int, length time.Duration) {
-	for range jobs {
-		_, err := crowdKind(kind).Record(c.t.Context(), c, length, nil)
-		require.NoError(c.t, err)
-	}
+	_, err := crowdKind(kind).RecordAll(c.t.Context(), c, slices.Repeat([]time.Duration{length}, jobs), nil)
+	require.NoError(c.t, err)
 }
 
 // after lets time pass, and calls check while the worker is at rest.
@@ -108,20 +111,104 @@ func (c *crowd) run(f func()) {
 	require.ErrorIs(c.t, during(c.t, c.worker, f), context.Canceled)
 }
 
-func TestKindsThatHoldNoPlaceGetAnExtraOne(t *testing.T) {
+// backlogs are the lengths of the handlers of a backlog.
+var backlogs = map[string]time.Duration{"quick": 20 * time.Millisecond, "slow": 3 * time.Second, "hung": hangs}
+
+// duringEachBacklog calls f while a worker of each size works off each sort of backlog of the kind "letter".
+func duringEachBacklog(t *testing.T, otherKinds []string, f func(t *testing.T, c *crowd, length time.Duration)) {
+	for _, concurrency := range []int{0, 100} {
+		for name, length := range backlogs {
+			t.Run(fmt.Sprint(name, concurrency), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					c := newCrowd(t, concurrency, append([]string{"letter"}, otherKinds...)...)
+					jobs := 200
+					if length < time.Second {
+						jobs = 10_000
+					}
+					c.add("letter", jobs, length)
+					c.run(func() {
+						time.Sleep(450 * time.Millisecond)
+						f(t, c, length)
+						c.after(0, func() {
+							assert.Less(t, c.started["letter"], jobs, "the backlog has lasted")
+							assert.LessOrEqual(t, c.peak, cmp.Or(concurrency, 40))
+						})
+					})
+				})
+			})
+		}
+	}
+}
+
+func TestAnotherKindStartsDuringABacklog(t *testing.T) {
+	duringEachBacklog(t, []string{"reset"}, func(t *testing.T, c *crowd, _ time.Duration) {
+		c.add("reset", 1, time.Millisecond)
+		c.after(900*time.Millisecond, func() {
+			assert.Equal(t, 1, c.started["reset"])
+			assert.Empty(t, c.warnings)
+		})
+	})
+}
+
+func TestSteadyStreamKeepsUpDuringABacklog(t *testing.T) {
+	duringEachBacklog(t, []string{"reset"}, func(t *testing.T, c *crowd, _ time.Duration) {
+		for range 30 {
+			c.add("reset", 1, 60*time.Millisecond)
+			time.Sleep(25 * time.Millisecond)
+		}
+		c.after(600*time.Millisecond, func() { assert.Equal(t, 30, c.started["reset"]) })
+	})
+}
+
+func TestSecondBacklogHidesNoThirdKind(t *testing.T) {
+	for name, second := range backlogs {
+		t.Run(name, func(t *testing.T) {
+			duringEachBacklog(t, []string{"export", "reset"}, func(t *testing.T, c *crowd, _ time.Duration) {
+				c.add("export", 1000, second)
+				time.Sleep(450 * time.Millisecond)
+				c.add("reset", 1, time.Millisecond)
+				c.after(900*time.Millisecond, func() { assert.Equal(t, 1, c.started["reset"]) })
+			})
+		})
+	}
+}
+
+func TestKindThatIsAloneUsesAllButTheSpareSlots(t *testing.T) {
+	for _, want := range []struct{ concurrency, kinds, slots int }{
+		{0, 1, 32}, {0, 2, 32}, {8, 2, 8}, {32, 2, 32}, {33, 5, 32}, {40, 2, 39}, {100, 1, 100}, {100, 2, 96}, {100, 20, 92},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCrowd(t, want.concurrency, strings.Fields("a b c d e f g h i j k l m n o p q r s t")[:want.kinds]...)
+			c.add("a", 5*want.slots, 400*time.Millisecond)
+			c.run(func() { time.Sleep(5 * time.Second) })
+			assert.Equal(t, want.slots, c.peak, "%+v", want)
+			assert.Less(t, len(c.claims), 30, "%+v", want)
+			assert.Empty(t, c.warnings, "%+v", want)
+		})
+	}
+}
+
+func TestKindWithALongJobStillGetsSpareSlots(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCrowd(t, 100, "export", "hook")
+		c.add("export", 10, hangs)
+		c.add("hook", 200, hangs)
+		c.run(func() {
+			c.expectRunning(time.Minute, map[string]int{"export": 10, "hook": 86}, "at first")
+			c.add("export", 1, hangs)
+			c.expectRunning(time.Second, map[string]int{"export": 11, "hook": 86}, "after a second")
+		})
+	})
+}
+
+func TestSpareClaimsKeepTheDefinitionsAndGiveTheirJobsBackAtAStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCrowd(t, 0, "hook", "export", "payout")
 		c.add("hook", 40, hangs)
 		c.add("export", 20, hangs)
 		c.run(func() {
-			c.expectRunning(1900*time.Millisecond, map[string]int{"hook": 32}, "before two seconds")
-			c.expectRunning(200*time.Millisecond, map[string]int{"hook": 32, "export": 1}, "after them")
-			time.Sleep(time.Minute)
-			c.add("payout", 20, time.Millisecond)
-			c.after(1100*time.Millisecond, func() {
-				assert.Equal(t, map[string]int{"hook": 32, "export": 1, "payout": 20}, c.started, "one payout follows the other")
-				assert.Empty(t, c.warnings)
-			})
+			c.expectRunning(300*time.Millisecond, map[string]int{"hook": 32}, "a burst keeps its order")
+			c.expectRunning(time.Second, map[string]int{"hook": 32, "export": 7}, "one slot is kept for payouts")
 		})
 		first := c.claims[0]
 		for _, claim := range c.claims {
@@ -138,7 +225,7 @@ func TestKindsThatHoldNoPlaceGetAnExtraOne(t *testing.T) {
 	})
 }
 
-func TestThereAreEightExtraPlaces(t *testing.T) {
+func TestThereAreEightSpareSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		kinds := strings.Fields("a b c d e f g h i j")
 		c := newCrowd(t, 0, append(kinds, "hook")...)
@@ -147,7 +234,7 @@ func TestThereAreEightExtraPlaces(t *testing.T) {
 			c.add(kind, 2, hangs)
 		}
 		c.run(func() {
-			c.expectRunning(time.Minute, map[string]int{"hook": 32, "a": 1, "b": 1, "c": 1, "d": 1, "e": 1, "f": 1, "g": 1, "h": 1}, "after a minute")
+			c.expectRunning(time.Minute, map[string]int{"hook": 32, "a": 2, "b": 2, "c": 1, "d": 1, "e": 1, "f": 1}, "after a minute")
 			c.after(0, func() {
 				require.Len(t, c.warnings, 1)
 				assert.Contains(t, c.warnings[0], "trigger=hook places=32")
@@ -156,103 +243,65 @@ func TestThereAreEightExtraPlaces(t *testing.T) {
 	})
 }
 
-func TestFreedPlaceGoesToAnyKindAndClosesTheExtraOnesIfItStaysFree(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newCrowd(t, 0, "hook", "export", "payout")
-		c.add("hook", 1, 10300*time.Millisecond)
-		c.add("hook", 1, 20*time.Second)
-		c.add("hook", 31, hangs)
-		c.add("export", 1, 11*time.Second)
-		c.run(func() {
-			c.expectRunning(10*time.Second, map[string]int{"hook": 32, "export": 1}, "at first")
-			c.after(320*time.Millisecond, func() { assert.Equal(t, 33, c.started["hook"], "the export keeps no ordinary place") })
-			c.expectRunning(15*time.Second, map[string]int{"hook": 31}, "while a place is free")
-			c.add("hook", 1, hangs)
-			c.add("payout", 1, hangs)
-			c.expectRunning(1900*time.Millisecond, map[string]int{"hook": 32}, "while they are closed")
-			c.expectRunning(time.Second, map[string]int{"hook": 32, "payout": 1}, "two seconds after the last place was taken again")
-		})
-	})
-}
-
-func TestBacklogWhoseJobsTimeOutOneAfterAnotherStopsNoOtherKind(t *testing.T) {
-	for concurrency, want := range map[int]struct{ payouts, warnings int }{0: {payouts: 5}, occurrence.DefaultConcurrency: {warnings: 1}} {
-		synctest.Test(t, func(t *testing.T) {
-			c := newCrowd(t, concurrency, "hook", "payout")
-			c.run(func() {
-				for range occurrence.DefaultConcurrency {
-					c.add("hook", 1, 10*time.Second)
-					time.Sleep(310 * time.Millisecond)
-				}
-				c.add("hook", 100, 10*time.Second)
-				c.add("payout", 5, time.Millisecond)
-				c.after(4*time.Second, func() {
-					assert.Equal(t, want.payouts, c.started["payout"])
-					assert.Len(t, c.warnings, want.warnings)
-				})
-			})
-		})
-	}
-}
-
-func TestKindWithoutALimitLeavesPlacesOfALargeWorkerToOtherKinds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newCrowd(t, 50)
-		for _, kind := range []string{"export", "hook", "payout"} {
-			occurrence.Define[time.Duration](kind, occurrence.JobOptions{}).Handle(c.worker, c.handle)
-		}
-		c.run(func() {
-			c.add("hook", 30, time.Minute)
-			c.add("export", 30, time.Minute)
-			c.expectRunning(time.Second, map[string]int{"hook": 30, "export": 20}, "two kinds can fill the worker")
-			time.Sleep(5 * time.Minute)
-			c.add("hook", 100, hangs)
-			c.expectRunning(time.Second, map[string]int{"hook": 48}, "one kind can't")
-			c.add("export", 5, hangs)
-			c.add("payout", 5, time.Millisecond)
-			c.expectRunning(5*time.Second, map[string]int{"hook": 48, "export": 1}, "beside the kind that hangs")
-			c.after(0, func() { assert.Equal(t, 5, c.started["payout"]) })
-		})
-	})
-}
-
-func TestShortJobsBesideThoseThatHangCauseFewExtraClaims(t *testing.T) {
+func TestWorkerThatKeepsUpMakesNoSpareClaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCrowd(t, 0, "hook", "payout")
-		c.add("hook", 31, hangs)
-		c.add("hook", 400, 10*time.Millisecond)
-		c.run(func() { time.Sleep(4 * time.Second) })
-		extra := slices.DeleteFunc(c.claims, func(claim occurrence.ClaimOccurrences) bool { return len(claim.Triggers) > 1 })
-		assert.NotEmpty(t, extra)
-		assert.Less(t, len(extra), 50, "beside some hundred ordinary ones")
+		c.run(func() {
+			for range 50 {
+				c.add("hook", 10, 100*time.Millisecond)
+				time.Sleep(100 * time.Millisecond)
+			}
+			time.Sleep(10 * time.Minute)
+		})
+		for _, claim := range c.claims {
+			require.Len(t, claim.Triggers, 2)
+		}
 	})
 }
 
-func TestWorkerClaimsNoExtraPlaceWithoutNeed(t *testing.T) {
-	for name, load := range map[string]struct {
-		kinds  []string
-		jobs   int
-		length time.Duration
-	}{
-		"short jobs": {[]string{"hook", "payout"}, 200, 1500 * time.Millisecond},
-		"one kind":   {[]string{"hook"}, 40, hangs},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				c := newCrowd(t, 0, load.kinds...)
-				c.add("hook", load.jobs, load.length)
-				c.run(func() {
-					c.after(time.Minute, func() { assert.Empty(t, c.warnings) })
-				})
-				for _, claim := range c.claims {
-					require.Equal(t, load.kinds, claim.Triggers)
-				}
-			})
+func TestSmallWorkerKeepsTheOrderOfItsKinds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCrowd(t, 1, "first", "second")
+		c.add("first", 50, 100*time.Millisecond)
+		c.add("second", 1, time.Millisecond)
+		c.run(func() {
+			c.after(4950*time.Millisecond, func() { assert.Equal(t, map[string]int{"first": 50}, c.started) })
 		})
-	}
+	})
 }
 
-func TestFlowsAndCompensationsGetExtraPlaces(t *testing.T) {
+func TestChildrenOfAFlowStopNoOtherKind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCrowd(t, 0, "reset")
+		letter := flow.Define[int, int]("letter", flow.Options{})
+		letter.Handle(c.worker, func(f *flow.Run, n int) (int, error) {
+			return flow.Step(f, "send", func(ctx context.Context, _ string) (int, error) {
+				return n, c.handle(ctx, time.Second, occurrence.Claimed{Trigger: "letter"})
+			})
+		})
+		campaign := flow.Define[int, int]("campaign", flow.Options{})
+		campaign.Handle(c.worker, func(f *flow.Run, n int) (int, error) {
+			keys := make([]int, n)
+			for i := range keys {
+				keys[i] = i
+			}
+			results, err := flow.All(f, "letters", letter, keys, func(key int) int { return key })
+			return len(results), err
+		})
+		_, err := campaign.Start(t.Context(), c, 300, nil)
+		require.NoError(t, err)
+		c.run(func() {
+			time.Sleep(1500 * time.Millisecond)
+			c.add("reset", 1, time.Millisecond)
+			c.after(900*time.Millisecond, func() {
+				assert.Equal(t, 1, c.started["reset"])
+				assert.Equal(t, 32, c.running["letter"])
+			})
+		})
+	})
+}
+
+func TestFlowsAndCompensationsGetSpareSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCrowd(t, 0, "hook")
 		c.add("hook", 32, hangs)

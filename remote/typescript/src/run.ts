@@ -14,7 +14,6 @@ import { backoffMs, Changes, now, sleep, toDuration } from "./time.js";
 
 const mostJobs = 1_000; // of one claim, and of the outcomes that wait to be stored
 const claimWaitMs = 10_000;
-const sparePauseMs = 1_000; // after a claim for a spare slot has found nothing
 const unmarkedMs = 60_000; // for which claims are not marked as attended after a server has turned the mark down
 const patienceMs = 6_000; // for a stream, and for the last outcomes; it outlasts one request that gets no reply
 
@@ -41,8 +40,6 @@ export class Run {
   readonly #recovery = new Recovery(this);
   readonly #closing = new AbortController();
   readonly #shares: Shares;
-  /** When to claim for a spare slot again. */
-  #spareAt = 0;
   #isConnected = false;
   #hasBegun = false;
   #unmarkedUntil = 0;
@@ -52,7 +49,7 @@ export class Run {
 
   constructor(readonly settings: Settings, readonly stopping: AbortSignal) {
     setMaxListeners(0, stopping, this.#closing.signal); // each call adds one while it lasts
-    this.#shares = new Shares(settings, this.running);
+    this.#shares = new Shares(settings, this.running, this.tasks);
     this.settler = new Settler(settings.connection, this.#closing.signal);
     stopping.addEventListener("abort", () => {
       this.changes.notify();
@@ -105,27 +102,32 @@ export class Run {
     const { concurrency } = this.settings;
     const free = () => Math.min(concurrency - this.running.size, concurrency + mostJobs - this.tasks.size, mostJobs);
     const room = () => this.#shares.room(free());
-    const canClaim = () => room() > 0 || (free() > 0 && now() >= this.#spareAt);
+    const canClaim = () => room() > 0 || this.#shares.planSpareClaim(free()) !== undefined;
     const isAttended = () => attendance.isTrusted && !attendance.error;
     const isOver = () => stopping.aborted || attendance.error instanceof RefusedError;
     if (!this.#isConnected) return this.#connect();
     if (now() >= this.#recovery.dueAt) return this.#recovery.look(stopping);
-    const spareInMs = isAttended() && now() < this.#spareAt ? this.#spareAt - now() : Infinity;
+    const spareInMs = isAttended() ? this.#shares.waitMs() : Infinity;
     await this.changes.until(() => isOver() || (isAttended() && canClaim()), Math.min(this.#recovery.dueAt - now(), spareInMs, patienceMs));
     await nextTurn(); // handlers that end together make room together
     if (!isAttended() && !stopping.aborted) throw attendance.error ?? new RetryableError("the stream has no message yet");
     if (isOver() || !canClaim() || now() >= this.#recovery.dueAt) return;
     const atRisk = [...this.tasks].filter(({ lease }) => lease.isAtRisk(attendance.termBeganAt ?? 0));
     if (atRisk.length > 0) await Promise.all(atRisk.map(({ lease }) => lease.renew(stopping)));
-    else if (room() > 0) await this.#claimJobs(room(), [...this.settings.kinds.keys()], claimWaitMs);
-    else await this.#claimSpareSlot();
+    else await this.#claimNext(free());
   }
 
-  /** Does not wait for a job, because an ordinary claim may soon have room. */
-  async #claimSpareSlot(): Promise<void> {
-    this.#spareAt = now() + sparePauseMs;
-    const kinds = this.#shares.idleKinds();
-    if (kinds.length > 0 && (await this.#claimJobs(1, kinds, 1)) > 0) this.#spareAt = 0;
+  /** A spare claim comes first if one is due. It does not wait for a job, because an ordinary claim may soon have room. */
+  async #claimNext(free: number): Promise<void> {
+    const spare = this.#shares.planSpareClaim(free);
+    if (!spare) {
+      const max = this.#shares.room(free);
+      if (max > 0) this.#shares.afterOrdinaryClaim(max, await this.#claimJobs(max, [...this.settings.kinds.keys()], claimWaitMs));
+      return;
+    }
+    const sentAt = now();
+    const tasks = spare.kinds.length > 0 ? await this.#claimJobs(spare.max, spare.kinds, 1) : [];
+    this.#shares.afterSpareClaim(spare.max, tasks, now() - sentAt);
   }
 
   async #connect(): Promise<void> {
@@ -140,8 +142,8 @@ export class Run {
     else this.attendance.termBeganAt = now();
   }
 
-  /** Returns how many jobs it has got. */
-  async #claimJobs(max: number, triggers: string[], longestWaitMs: number): Promise<number> {
+  /** Returns the tasks that it has begun. */
+  async #claimJobs(max: number, triggers: string[], longestWaitMs: number): Promise<Task[]> {
     const { connection, scope, worker, leaseMs, kinds, define } = this.settings;
     const defined = define ? [...kinds] : [];
     const definitions = Object.fromEntries(defined.map(([name, kind]) => [name, kind.definition]));
@@ -161,7 +163,7 @@ export class Run {
     // The store has lost the worker's row, as after a restore, which must not stall a live worker.
     if (reply.unattended) {
       this.#unmarkedUntil = now() + unmarkedMs;
-      return 0;
+      return [];
     }
     this.#hasBegun = true;
     const leasedAt = Math.min(sentAt + (reply.waited ? durationMs(reply.waited) : 0), now());
@@ -173,8 +175,9 @@ export class Run {
     }
     for (const job of this.#cancelled.splice(0)) this.onCancelled(job);
     for (const task of tasks) void task.work();
-    if (tasks.length === 0) await sleep(sentAt + 50 - now(), this.stopping); // a server that stops answers at once
-    return tasks.length;
+    // A server that stops answers at once.
+    if (tasks.length === 0) await sleep(sentAt + Math.min(longestWaitMs, 50) - now(), this.stopping);
+    return tasks;
   }
 
   async #stopHandlers(): Promise<void> {

@@ -13,7 +13,6 @@ import contextlib
 import copy
 import math
 import sys
-from collections.abc import Iterator
 from concurrent.futures import Future
 from time import monotonic as now
 
@@ -31,7 +30,6 @@ from .v1 import store_pb as pb
 
 _DOUBT_LASTS = 90.0
 _UNMARKED_FOR = 60.0  # how long claims are not marked as attended after a server has turned the mark down
-_SPARE_PAUSE = 1.0  # after a claim for a spare slot has found nothing
 _LAST_CALL = 0.2  # how long a claim stays open after the worker has lost interest; the server may have leased jobs just then
 _LAST_MOMENT = 1.0  # for handlers that were told to stop
 _LAST_CALLS = 3.0  # for the last look and the last outcomes
@@ -49,10 +47,9 @@ class Run:
         self._claim = claim
         self._schedules = schedules  # that are not stored yet
         self._concurrency = concurrency
-        self._shares = Shares(claim, concurrency)
-        self._spare_at = -math.inf  # when to claim for a spare slot again
         self._attendant = Attendant(link)
         self._attempts = Attempts(link, self._attendant, handlers)
+        self._shares = Shares(claim.triggers, concurrency, self._attempts.running, self._attempts.unsettled)
         self._doubted_at = -math.inf  # when the last claim has had an unknown outcome
         self._look_at = math.inf
         self._unmarked_until = -math.inf
@@ -115,14 +112,11 @@ class Run:
             await self._claim_jobs()
 
     def _can_claim(self) -> bool:
-        has_room = self._room() > 0 or (self._free() > 0 and now() >= self._spare_at)
+        has_room = self._room() > 0 or self._shares.plan_spare_claim(self._free()) is not None
         return has_room and self._attendant.is_attending() and self._attempts.are_safe()
 
-    def _running_kinds(self) -> Iterator[str]:
-        return (attempt.job.trigger for attempt in self._attempts.running)
-
     def _room(self) -> int:
-        return self._shares.room(self._free(), self._running_kinds())
+        return self._shares.room(self._free())
 
     def _free(self) -> int:
         """A job whose handler has returned takes no place. The outcomes that pile up meanwhile have a limit of their own."""
@@ -139,15 +133,16 @@ class Run:
         self._claim.wait = Duration.from_seconds(wait)
         self._claim.process = self._attendant.process if now() >= self._unmarked_until else ""
         claim = self._claim
-        if claim.max <= 0:  # only spare slots are free. This claim does not wait, because an ordinary one may soon have room
-            self._spare_at = now() + _SPARE_PAUSE
+        if spare := self._shares.plan_spare_claim(self._free()):  # it does not wait, because an ordinary claim may soon have room
             wait = 0.001
             claim = copy.deepcopy(claim)
-            claim.triggers = self._shares.idle_kinds(self._running_kinds())
-            claim.max = 1
+            claim.triggers, claim.max = spare
             claim.wait = Duration.from_seconds(wait)
             if not claim.triggers:
+                self._shares.after_spare_claim(claim.max, [], 0)
                 return
+        elif claim.max <= 0:
+            return
         sent_at = now()
         claiming = asyncio.create_task(self._link.call(claim, pb.ClaimOccurrencesResponse, wait + self._link.call_timeout))
         claiming.add_done_callback(lambda _: self._link.changed.set())
@@ -163,11 +158,13 @@ class Run:
             self._unmarked_until = now() + _UNMARKED_FOR
             return
         self._claim.has_begun = bool(self._claim.limits)
-        if reply.jobs and claim is not self._claim:
-            self._spare_at = -math.inf
+        if spare:
+            self._shares.after_spare_claim(claim.max, reply.jobs, now() - sent_at)
+        else:
+            self._shares.after_ordinary_claim(claim.max, reply.jobs)
         granted_at = min(sent_at + (reply.waited.to_seconds() if reply.waited else 0), now())
         await self._attempts.begin(reply.jobs, term, granted_at)
-        if not reply.jobs and now() < sent_at + wait:
+        if not reply.jobs and not spare and now() < sent_at + wait:
             await asyncio.sleep(0.05)  # a server that stops answers at once
 
     async def _look(self, stopped_process: str = "") -> None:

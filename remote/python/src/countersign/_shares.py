@@ -1,31 +1,88 @@
-"""Keeps a few slots of a worker from each kind without a limit, so that such a kind can't stop the others if its jobs hang."""
+"""Keeps one kind's backlog from stopping the other kinds of a worker.
 
+An ordinary claim takes the jobs of all kinds in the order of their recording. While such claims are behind, the worker
+claims the kinds that they don't serve into spare slots. occurrence/places.go has the steps, and the invariants.
+"""
+
+import math
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Sequence
+from time import monotonic as now
 
-from ._job import UNLIMITED
+from ._attempts import Attempt
 from .v1 import store_pb as pb
 
-_LEAST_SLOTS = 32  # a smaller worker has none to spare
-_MOST_SPARE = 8
+_MIN_SLOTS = 32  # a smaller worker has none to spare
+_MAX_SPARE = 8
+_MAX_KEPT = 3  # of the spare slots, for the kinds that run no job
+_PAUSE = 0.4
+_LARGE_CLAIM = 3 << 19  # half of the bytes that a server returns at a time
 
 
 class Shares:
-    def __init__(self, claim: pb.ClaimOccurrencesRequest, concurrency: int) -> None:
-        self._kinds = list(claim.triggers)
-        spare = min(len(self._kinds) - 1, concurrency // 8, _MOST_SPARE) if concurrency >= _LEAST_SLOTS else 0
-        limited = {kind for kind, definition in claim.definitions.items() if definition.concurrency not in (0, UNLIMITED)}
-        self._unlimited = set(self._kinds) - limited if spare > 0 else set()
-        self._most = concurrency - spare
+    """`running` and `unsettled` are the worker's own collections, which keep changing."""
 
-    def room(self, free: int, running: Iterable[str]) -> int:
-        """Returns how many of the free slots a claim for all kinds can fill. `running` has the kind of each running job."""
-        if not self._unlimited:
-            return free
-        held = Counter(running)
-        return min(free, *(self._most - held[kind] for kind in self._unlimited))
+    def __init__(self, kinds: Sequence[str], concurrency: int, running: Collection[Attempt], unsettled: Collection[Attempt]) -> None:
+        self._kinds = kinds
+        self._concurrency = concurrency
+        self._running = running
+        self._unsettled = unsettled
+        has_spare = len(kinds) > 1 and concurrency >= _MIN_SLOTS
+        self._reserved = min(max(len(kinds) - 1, concurrency // 25), concurrency // 8, _MAX_SPARE) if has_spare else 0
+        self._spare: set[tuple[str, int]] = set()  # the ids and epochs of the jobs of spare claims
+        self._due_at = math.inf  # of the next spare claim; infinite unless the worker is behind
+        self._rests_until = -math.inf  # while ordinary slots are free
+        self._served: set[str] = set()  # the kinds of the last claim, if that was an ordinary one and has left due jobs
+        self._passed: set[str] = set()  # the kinds of which spare claims have left due jobs
 
-    def idle_kinds(self, running: Iterable[str]) -> list[str]:
-        """Returns the kinds that can have a spare slot."""
-        held = set(running)
-        return [kind for kind in self._kinds if kind not in held]
+    def room(self, free: int) -> int:
+        """Returns how many of the free slots an ordinary claim can fill."""
+        return free - max(self._reserved - self._count_spare(self._running), 0)
+
+    def plan_spare_claim(self, free: int) -> tuple[list[str], int] | None:
+        """Returns the kinds and the size of the spare claim that is due, if there is one. It can be without kinds."""
+        if not self._reserved:
+            return None
+        is_full = self.room(free) <= 0
+        if is_full:
+            self._fall_behind()
+        if not self._passed and self._count_spare(self._unsettled) < len(self._spare):  # one has ended
+            self._spare &= {(attempt.job.id, attempt.job.epoch) for attempt in self._unsettled}
+            self._due_at = now() if self._due_at < math.inf else math.inf
+        room = min(_MAX_SPARE - self._count_spare(self._running), free)
+        is_ordinary_next = not is_full and (not self._served or now() < self._rests_until)
+        if now() < self._due_at or is_ordinary_next or room <= 0:
+            return None
+        held = Counter(attempt.job.trigger for attempt in self._running)
+        kinds = [kind for kind in self._kinds if kind not in self._served and 2 * held[kind] <= self._concurrency]
+        idle = [kind for kind in kinds if not held[kind]]
+        size = room - min(len(idle), _MAX_KEPT)
+        return [kind for kind in (kinds if size > 0 else idle) if kind not in self._passed], max(size, 1)
+
+    def after_ordinary_claim(self, asked: int, jobs: Sequence[pb.Claimed]) -> None:
+        self._served = _kinds_left(asked, jobs)
+        if self._served:
+            self._fall_behind()
+        elif now() > self._due_at + _PAUSE:
+            self._due_at = math.inf
+            self._passed = set()
+
+    def after_spare_claim(self, asked: int, jobs: Sequence[pb.Claimed], took: float) -> None:
+        left = _kinds_left(asked, jobs)
+        self._spare.update((job.id, job.epoch) for job in jobs)
+        self._served = set()
+        self._passed = self._passed | left if left else set()
+        self._due_at = now() if left else now() + _PAUSE
+        self._rests_until = now() + 3 * took
+
+    def _fall_behind(self) -> None:
+        self._due_at = min(self._due_at, now() + _PAUSE)
+
+    def _count_spare(self, attempts: Collection[Attempt]) -> int:
+        return sum((attempt.job.id, attempt.job.epoch) in self._spare for attempt in attempts) if self._spare else 0
+
+
+def _kinds_left(asked: int, jobs: Sequence[pb.Claimed]) -> set[str]:
+    """Returns the kinds of a claim's jobs if it may have left others that are due, and otherwise none."""
+    is_cut = len(jobs) >= asked or sum(len(job.payload) for job in jobs) >= _LARGE_CLAIM
+    return {job.trigger for job in jobs} if is_cut else set()
