@@ -23,7 +23,7 @@ type RateLimit struct {
 // changes what has changed in the code, and the other settings stay as [ConfigureTrigger] has set them.
 // What was configured before a queue's first job stays, too. In a tenant's queue, all that was configured stays until it is reset.
 type Definition struct {
-	AttemptLimit int       `json:",omitzero"` // 0 is DefaultAttemptLimit
+	AttemptLimit int       `json:",omitzero"` // as JobOptions.Attempts
 	LiveLeases   int       `json:",omitzero"` // 0 is Unlimited
 	RateLimit    RateLimit `json:",omitzero"`
 

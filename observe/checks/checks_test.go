@@ -48,6 +48,7 @@ func neglectedStore(t *testing.T) observe.Store {
 	flows.LeaveUnread(t, "bill-1")
 	flows.Spin(t, "ann", 0, database.Advance)
 	incident.FillLimits(t, db)
+	incident.BlockOrderKey(t, db)
 	incident.GiveUp(t, db, "pay:1", incident.Exhausted)
 	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "pay:2", Delivery: "d", Malformed: "no amount"})
 	require.NoError(t, err)
@@ -161,7 +162,7 @@ func TestAlerts(t *testing.T) {
 				assert.Contains(t, alerts[metric], "< 3600")
 			case metric == "countersign_messages_given_up", metric == "countersign_messages_refused": // they count final refusals too
 				assert.Empty(t, alerts[metric], metric)
-			case regexp.MustCompile("_(quarantined|held|deadlocked|unread|parked|failing|stuck|unknown_outcome|reopenable|refused)$").MatchString(metric):
+			case regexp.MustCompile("_(quarantined|held|blocked_keys|deadlocked|unread|parked|failing|stuck|unknown_outcome|reopenable|refused)$").MatchString(metric):
 				assert.Contains(t, alerts[metric], "> 0", "%s has no alert", metric)
 			}
 		}

@@ -54,6 +54,8 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 				unlessZero("countersign.jobs.failing", "{job}", "Jobs and flows whose last attempt has failed, and that are tried again.", failingOf),
 				unlessZero("countersign.jobs.held", "{job}", "Jobs and flows that can't go on, and wait for a deployment or an operator.",
 					func(p ops.Place) int { return p.Held }),
+				unlessZero("countersign.jobs.blocked_keys", "{key}", "Order keys whose first job has failed ten times or more, and is still tried.",
+					func(p ops.Place) int { return p.BlockedKeys }),
 				unlessZero("countersign.flows.deadlocked", "{flow}", "Flows that wait for each other, because the order keys of parents and children form a cycle.",
 					func(p ops.Place) int { return p.Deadlocked }),
 				unlessZero("countersign.flows.unread", "{flow}", "Flows with unread signals, until an operator dismisses them or a later round takes them.",

@@ -145,6 +145,7 @@ func (c *backlogClaim) takeRound() (isDone bool) {
 			*job = Exhaust(*job, c.Now)
 		} else {
 			*job = Claim(*job, c.req, c.Now)
+			job.HasUnlimitedAttempts = c.areAttemptsUnlimited(*job)
 			c.handOut(*job)
 		}
 		c.plan.Jobs = append(c.plan.Jobs, *job)
@@ -153,6 +154,12 @@ func (c *backlogClaim) takeRound() (isDone bool) {
 		}
 	}
 	return len(picks) == 0 || !picks[len(picks)-1].Quarantine || picks[len(picks)-1].OrderKey == ""
+}
+
+// areAttemptsUnlimited is [AreAttemptsUnlimited] for a [TriggerState], which spells out the default limit.
+func (c *backlogClaim) areAttemptsUnlimited(job Item) bool {
+	isDefault := c.plan.Triggers[job.TriggerKey()].Settings.AttemptLimit == occurrence.DefaultAttemptLimit
+	return isDefault && AreAttemptsUnlimited(job, 0, c.req.Definitions[job.Trigger])
 }
 
 // lanes returns a lane for each trigger with jobs. The Rank of a candidate is its place in queued, from 1.

@@ -49,6 +49,7 @@
 // too. For each feature, you add this:
 //
 //   - [OrderKeys]: the waiting and running jobs of each key, also those that are not due, for [DecideClaimFrom].
+//     With your own lanes, also call [AreAttemptsUnlimited] for each job that you claim.
 //   - [UniqueKeys], also for debouncing: a look-up by the key, with [Item.HoldsUniqueKey], Replace and Succeed.
 //   - [KeysUntilEnded], in addition to UniqueKeys: a look-up of the key's latest job, which makes the record a
 //     duplicate while it is waiting or in progress.

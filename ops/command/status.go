@@ -45,7 +45,7 @@ func printWork(ctx context.Context, c *call) (found bool, err error) {
 	needy := 0
 	var late []ops.Backlog
 	for _, b := range all {
-		needy += b.Stuck + b.Warned
+		needy += b.Stuck + b.Warned + b.BlockedKeys
 		if since := alertSince(b); !since.IsZero() && now.Sub(since) > maxAge {
 			late = append(late, b)
 		}

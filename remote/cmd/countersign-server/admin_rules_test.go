@@ -56,6 +56,9 @@ func neglectJobs(t *testing.T, path string) {
 		}
 		record("waiting")
 	})
+	db := openInThePast(t, path, time.Hour)
+	defer db.Close()
+	incident.BlockOrderKey(t, db)
 }
 
 // neglectSchedules leaves a schedule that nobody has ticked for half an hour, and one whose payload was refused.
@@ -123,14 +126,15 @@ func (c condition) holdsFor(metrics, label string) bool {
 func TestMetricsMeetTheConditionsOfTheRulesForJobs(t *testing.T) {
 	t.Parallel()
 	culprits := map[string]string{
-		"CountersignJobsFail":        `trigger="failing"`,
-		"CountersignJobsWait":        `trigger="waiting"`,
-		"CountersignJobsQuarantined": `trigger="quarantined"`,
-		"CountersignJobsHeld":        `trigger="held"`,
-		"CountersignScheduleLate":    `schedule="late"`,
-		"CountersignScheduleFails":   `schedule="refused"`,
-		"CountersignNewJobsNotTaken": "",
-		"CountersignNewJobsRefused":  "",
+		"CountersignJobsFail":         `trigger="failing"`,
+		"CountersignJobsWait":         `trigger="waiting"`,
+		"CountersignJobsQuarantined":  `trigger="quarantined"`,
+		"CountersignJobsHeld":         `trigger="held"`,
+		"CountersignOrderKeysBlocked": `trigger="blocked"`,
+		"CountersignScheduleLate":     `schedule="late"`,
+		"CountersignScheduleFails":    `schedule="refused"`,
+		"CountersignNewJobsNotTaken":  "",
+		"CountersignNewJobsRefused":   "",
 	}
 	rules := jobRules(t)
 	require.ElementsMatch(t, slices.Collect(maps.Keys(culprits)), slices.Collect(maps.Keys(rules)))

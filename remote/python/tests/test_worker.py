@@ -281,6 +281,45 @@ def test_a_kind_that_hangs_leaves_a_slot_to_another(server: Server, kind: str) -
             end.set()
 
 
+def test_a_backlog_lets_another_kind_pass(server: Server, kind: str) -> None:
+    worker = Worker(server.url, token=TOKEN)
+    letters = 400
+    begun: list[str] = []
+    has_passed = threading.Event()
+
+    @worker.job(kind)
+    def send(_: Job) -> None:
+        begun.append("letter")
+        has_passed.wait(0.25)
+
+    @worker.job(f"{kind}-reset")
+    def reset(_: Job) -> None:
+        begun.append("reset")
+        has_passed.set()
+
+    for _ in range(letters):
+        server.client.record(kind, 1)
+    server.client.record(f"{kind}-reset", 1)
+    with working(worker):
+        assert has_passed.wait(HANG)
+    assert begun.index("reset") < letters / 2
+
+
+def test_a_job_with_an_order_key_has_no_last_attempt(server: Server, worker: Worker, kind: str) -> None:
+    last: list[bool] = []
+
+    @worker.job(kind, retry_delay=0.001)
+    def fail(job: Job) -> None:
+        last.append(job.is_last_attempt)
+        if job.attempt < 12:
+            raise ConnectionError
+
+    server.client.record(kind, 1, id="a", order_key="account")
+    with working(worker):
+        assert server.ended(kind, "a").state == "completed"
+    assert last == [False] * 12
+
+
 def test_a_handler_that_blocks_the_event_loop_keeps_its_lease(server: Server, kind: str) -> None:
     worker = Worker(server.url, token=TOKEN, lease=3)
     go_on = threading.Event()

@@ -15,9 +15,10 @@ export interface Job<Payload = unknown> {
   /** 1 for the first. */
   readonly attempt: number;
   /**
-   * Whether the job is quarantined if this attempt fails, by the kind's stored `attempts` at the time of the claim. A
-   * crash can end the last attempt before your code has reacted. Reading it throws a `RefusedError` of the type
-   * `unsupported` if the server's own adapter does not tell. It is optional only for the jobs that your tests write.
+   * Whether the job is quarantined if this attempt fails, by the kind's stored `attempts` at the time of the claim. If
+   * none are set, a job with an order key has no last attempt. A crash can end the last attempt before your code has
+   * reacted. Reading it throws a `RefusedError` of the type `unsupported` if the server's own adapter does not tell.
+   * It is optional only for the jobs that your tests write.
    */
   readonly isLastAttempt?: boolean;
   readonly tenant: string;

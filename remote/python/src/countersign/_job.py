@@ -43,8 +43,10 @@ class Job(Generic[Payload_co]):
     def is_last_attempt(self) -> bool:
         """Whether the job is quarantined if this attempt fails.
 
-        That follows from the kind's stored `attempts` at the time of the claim. A crash can end the last attempt before
-        your code has reacted. Raises a `RefusedError` of the type "unsupported" if the server's own adapter does not tell.
+        That follows from the kind's stored `attempts` at the time of the claim. If none are set, a job with an order key has
+        no last attempt. A crash can end the last attempt before your code has reacted.
+
+        Raises a `RefusedError` of the type "unsupported" if the server's own adapter does not tell.
         """
         if self._is_last_attempt is None:
             message = "the server's store does not say whether an attempt is the last: job.is_last_attempt needs a built-in backend"

@@ -49,7 +49,7 @@ func withDefinition(stored schema.QueueTriggerRow, d occurrence.Definition, isTe
 	case isTenant:
 		row = WithTenantSettings(row, TenantSettingsOf(before))
 	case HasDefinition(before):
-		row.Settings = redefined(row.Settings, withDefaultAttempts(before.Definition()), withDefaultAttempts(d))
+		row.Settings = redefined(row.Settings, before.Definition(), d)
 	case row.Leases == CountAgain: // the queue was configured before it met the code
 		row.Settings = completed(row.Settings, d, before.Defined == RateLimitRemoved)
 	default: // its jobs have run without a definition, so the options are new in the code
@@ -70,7 +70,10 @@ func completed(settings occurrence.Settings, d occurrence.Definition, hasNoRateL
 
 // redefined returns the settings of a trigger after its definition has changed. Only what has changed in the code is applied.
 func redefined(settings occurrence.Settings, before, after occurrence.Definition) occurrence.Settings {
-	if after.AttemptLimit != before.AttemptLimit {
+	// The default limit is stored as 0, which leaves jobs with an order key without one. Spelling it out in the code, or
+	// no longer doing so, ends no configured value.
+	isChanged := withDefaultAttempts(after).AttemptLimit != withDefaultAttempts(before).AttemptLimit
+	if isChanged || settings.AttemptLimit == before.AttemptLimit {
 		settings.AttemptLimit = after.AttemptLimit
 	}
 	settings.LiveLeases = redefinedConcurrency(settings.LiveLeases, before.LiveLeases, after.LiveLeases)

@@ -106,6 +106,12 @@ func (r QueueTriggerRow) StoppingAt(now time.Time) OccurrenceRow {
 // Leases instead, so that claims count them as soon as it has a limit again.
 func (r QueueTriggerRow) IsUnlimited() bool { return r.LiveLeases == occurrence.Unlimited }
 
+// AreAttemptsUnlimited is [queuerules.AreAttemptsUnlimited] for a job of the trigger. It decodes the definition only
+// for a job with an order key.
+func (r QueueTriggerRow) AreAttemptsUnlimited(job queuerules.Item) bool {
+	return job.OrderKey != "" && queuerules.AreAttemptsUnlimited(job, r.AttemptLimit, r.Definition())
+}
+
 // Bucket returns the state of the trigger's rate limit.
 func (r QueueTriggerRow) Bucket() queuerules.Bucket {
 	return queuerules.Bucket{Limit: r.RateLimit, FullAt: r.RateAt}
