@@ -84,7 +84,7 @@ func (r *reader) payBeforeOrdering(t *testing.T) {
 	require.Contains(t, r.curl(t, "curl -X POST -u ann: -H 'Idempotency-Key: early' localhost:8080/orders"), order)
 	require.Contains(t, pay("p5"), "thank you")
 	r.shop.await(t, "ann has 10 points")
-	require.Contains(t, pay("another key"), "thank you", "the same payment, which must not be refunded")
+	require.Contains(t, pay("p5b"), "thank you", "the same payment, which must not be refunded")
 }
 
 const unreadable = "<order>of a bad deployment</order>"
