@@ -48,6 +48,6 @@ func jobOf(d Delivery) *job {
 // logQuarantine logs if a request has quarantined the job. The consumer logs the reason, because it knows what to redact.
 func (j *job) logQuarantine(result occurrence.Settled) {
 	if result.State == occurrence.Quarantined {
-		jobhost.Quarantine{ID: j.ID, Trigger: j.Trigger, IdempotencyID: j.IdempotencyID, Attempt: j.Attempt, Meta: j.Meta}.Log(j.log)
+		jobhost.Quarantine{Scope: j.Scope, ID: j.ID, Trigger: j.Trigger, IdempotencyID: j.IdempotencyID, Attempt: j.Attempt, Meta: j.Meta}.Log(j.log)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -53,7 +54,7 @@ func (s *step) performChild(d untypedFlow, input any) (untypedChild, error) {
 	}
 	if s.isStored() {
 		s.noteInput(text)
-	} else if err := s.startNewChild(text, problem); err != nil {
+	} else if err := s.startNewChild(text, cmp.Or(problem, f.checkTenantFor(d))); err != nil {
 		return untypedChild{}, err
 	}
 	f.match(s.Name)
@@ -61,6 +62,16 @@ func (s *step) performChild(d untypedFlow, input any) (untypedChild, error) {
 	s.noteUndo()
 	s.foreseeResult(d.resultType)
 	return untypedChild{ref: s.child(), step: s.Name}, nil
+}
+
+// checkTenantFor refuses a child with PerTenant that would be in a shared queue. If the parent has the option too, it
+// is there because its Start has named that queue, or because it is older than the option, and its children follow it.
+func (f *Run) checkTenantFor(child untypedFlow) error {
+	if !child.options.PerTenant || f.isPerTenant || datasubject.IsTenant(f.ref.Scope.Namespace) {
+		return nil
+	}
+	return fmt.Errorf("flow %.80q has PerTenant, and a child is in its parent's queue, which is no tenant's: "+
+		"give the parent PerTenant too, or call Start in a step with countersign.WithTenant", child.name)
 }
 
 // UndoChild declares the undo of a completed child: its parent starts the other flow with the child's result, and waits for it.
@@ -82,7 +93,7 @@ func undoOfChild(undo untypedFlow) Option {
 			return f.suspend(misfit(fmt.Sprintf("step %.80q", u.undoes), flowstore.Outcome{}, err))
 		}
 		ownKey, err := jobstep.LimitKey("", undo.keyOf, result)
-		if err != nil {
+		if err = cmp.Or(err, f.checkTenantFor(undo)); err != nil {
 			return f.holdForCode("%s can't be made: %v", u, err)
 		}
 		u.limitKey = cmp.Or(ownKey, u.limitKey) // or else that of the child which it undoes

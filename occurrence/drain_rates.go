@@ -30,7 +30,8 @@ func (d *draining) warnOfUnusedRate(left []jobhost.Backlog) {
 			continue
 		}
 		d.part.RateWarning.Do(func() {
-			d.o.Logger.WarnContext(d.ctx, "worker: jobs pile up, because their rate limit lets each call of RunDue begin only one: "+
+			log := jobhost.WithTenant(d.o.Logger, b.Scope)
+			log.WarnContext(d.ctx, "worker: jobs pile up, because their rate limit lets each call of RunDue begin only one: "+
 				"give the rate limit a Burst, or set WorkerOptions.RateLimitWait", "trigger", b.Trigger)
 		})
 		return

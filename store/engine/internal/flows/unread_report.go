@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/flowstore"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/internal/meta"
 	"github.com/countersign/countersign/internal/savepoint"
 	"github.com/countersign/countersign/internal/telemetry"
@@ -65,7 +66,7 @@ func publish(ctx context.Context, h *txn.Handle, reports []Report) {
 		end(false, nil)
 		if !report.isLogged {
 			log := slog.With("subject", countersign.NewSubject(countersign.JobSubject, job.ID), "trigger", job.Trigger, "idempotency_id", job.IdempotencyID)
-			flowstore.LogUnread(log.With(meta.Attr(job.Meta)), report.signals)
+			flowstore.LogUnread(jobhost.WithTenant(log, job.Scope).With(meta.Attr(job.Meta)), report.signals)
 		}
 	}
 }

@@ -18,7 +18,7 @@ func (c *claim) noteQuarantine(job queuerules.Item, needsGivingUp bool) {
 		reason = "the lease of its last attempt has ended: its worker has crashed, was killed, or could not reach the database"
 	}
 	c.quarantined = append(c.quarantined, jobhost.Quarantine{
-		ID: job.ID, Trigger: job.Trigger, IdempotencyID: job.IdempotencyID, Attempt: job.Attempt,
+		Scope: job.Scope, ID: job.ID, Trigger: job.Trigger, IdempotencyID: job.IdempotencyID, Attempt: job.Attempt,
 		Reason: reason, IsGivenUp: needsGivingUp || !job.GivenUpAt.IsZero(), Meta: job.Meta,
 	})
 }
