@@ -72,9 +72,7 @@ func (t *Traffic) Do(ctx context.Context, verb Verb, args ...string) ([]string, 
 	case StartTraffic:
 		return nil, t.start(ctx, args[0])
 	case AwaitTraffic:
-		for writer := range trafficWriters {
-			t.waitUntilFinished(t.idOf(writer, t.committed[writer].Load()+maxUnfinished))
-		}
+		t.await()
 	case StopTraffic:
 		t.stopOnce()
 	default:
@@ -83,6 +81,17 @@ func (t *Traffic) Do(ctx context.Context, verb Verb, args ...string) ([]string, 
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return nil, t.err
+}
+
+// await waits for one transaction of each writer that begins after the call.
+func (t *Traffic) await() {
+	var goals [trafficWriters]string
+	for writer := range goals {
+		goals[writer] = t.idOf(writer, t.committed[writer].Load()+1)
+	}
+	for _, id := range goals {
+		t.waitUntilFinished(id)
+	}
 }
 
 func (t *Traffic) idOf(writer int, n int64) string {
