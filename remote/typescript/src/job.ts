@@ -50,7 +50,7 @@ export const UNLIMITED = 1_000_000;
 
 /** The options of a job kind. All but `timeoutMs` and `retryDelayMs` are stored, and bind the other workers too. */
 export interface JobOptions {
-  /** After so many failed attempts, the job is quarantined. The default is 10. */
+  /** After so many failed attempts, the job is quarantined. The default is 10, but no limit for a job with an order key. */
   attempts?: number | undefined;
   /** How many jobs of the kind can run at the same time for each tenant. The default is {@link UNLIMITED}. */
   concurrency?: number | undefined;
