@@ -1,0 +1,104 @@
+// What a worker logs and stores of the errors of real HTTP clients.
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { after, describe, it, type TestContext } from "node:test";
+import { inspect } from "node:util";
+import axios from "axios";
+import { Discard, Never } from "countersign-client";
+import got from "got";
+import nodeFetch from "node-fetch";
+import { pino } from "pino";
+import { newKind, startServer } from "./server.mjs";
+import { startWorker } from "./workers.mjs";
+
+const { url, client, reaches } = await startServer();
+const secret = randomUUID();
+const link = "https://docs.example/errors/17?lang=en";
+
+const provider = createServer((request, response) => {
+  if (request.url?.startsWith("/hang-up")) request.socket.destroy();
+  else if (request.url?.startsWith("/moved")) response.writeHead(302, { location: `/moved?signature=${secret}` }).end();
+  else response.writeHead(request.url?.startsWith("/page") ? 200 : 403).end("<html>");
+}).listen(0, "127.0.0.1");
+await once(provider, "listening");
+after(() => provider.close().closeAllConnections());
+const host = `127.0.0.1:${(provider.address() as AddressInfo).port}`;
+const origin = `http://${host}`;
+
+const headers = { Authorization: `Bearer ${secret}` };
+const clients = {
+  axios: (address: string) => axios.get(address, { headers, proxy: false, responseType: "json", transitional: { silentJSONParsing: false } }),
+  got: (address: string) => got(address, { headers, retry: { limit: 0 } }).json(),
+  fetch: async (address: string) => (await fetch(address, { headers })).json(),
+  "node-fetch": async (address: string) => (await nodeFetch(address, { headers })).json(),
+};
+
+/** Runs a handler that fails, and checks that the secret is kept nowhere. `logged` is the field `err`. */
+async function fail(t: TestContext, handler: () => unknown, state = "quarantined") {
+  const kind = newKind();
+  const lines: string[] = [];
+  const errors: unknown[] = [];
+  const json = pino({}, { write: (line) => lines.push(line) });
+  const log = (fields: Record<string, unknown>, message: string) => {
+    json.warn(fields, message);
+    lines.push(inspect(fields, { depth: null, showHidden: true }));
+    errors.push(fields.err);
+  };
+  const { stop } = startWorker(t, { url, logger: { warn: log, error: log } }, kind, handler, { attempts: 1 });
+  const { lastError } = await reaches((await client.record(kind, 1)).id, state);
+  await stop();
+  for (const text of [lastError, ...lines]) assert(!text.includes(secret), text);
+  return { stored: lastError, logged: errors[0] };
+}
+
+describe("the error of a handler", { concurrency: true }, () => {
+  for (const [name, get] of Object.entries(clients)) {
+    it(`keeps only the origin of a request of ${name}`, async (t) => {
+      const urls = ["hooks/", "hang-up/", "moved/", "page/", "it's a/", "?key="].map((path) => `${origin}/${path}${secret}`);
+      for (const address of [...urls, `/a b/${secret}`, `http://ann:${secret}@${host}`, `http://127.0.0.1:port/${secret}`]) {
+        assert((await fail(t, () => get(address))).logged instanceof Error);
+      }
+      const copyText = (error: unknown) => Promise.reject(new Error(`${String(error)}, see ${link}`));
+      for (const path of ["hooks", "hang-up"]) {
+        assert((await fail(t, () => get(`${origin}/${path}/${secret}`).catch(copyText))).stored.includes(link));
+      }
+    });
+  }
+
+  it("loses a URL that the application repeats, and keeps other links", async (t) => {
+    const address = `${origin}/hang-up/${secret}`;
+    const own = `a request to ${origin}/help, or GET ${link}`;
+    for (const get of [clients.axios, clients.got, clients["node-fetch"]]) {
+      for (const [Outcome, state] of [[Never, "quarantined"], [Discard, "cancelled"]] as const) {
+        const wrap = (cause: unknown) => Promise.reject(new Outcome(`calling ${address}: ${own}`, { cause }));
+        const { stored } = await fail(t, () => get(address).catch(wrap), state);
+        assert(stored.includes(`calling ${origin}: ${own}: `), stored);
+      }
+    }
+  });
+
+  it("is logged with its message, stack, causes and code, and nothing else", async (t) => {
+    const inner = Object.assign(new RangeError("inner"), { code: 7, headers });
+    const error = Object.assign(new Error(link, { cause: new AggregateError([inner], "all") }), { code: "E_OWN", url: link, headers });
+    const { logged } = await fail(t, () => Promise.reject(error));
+    assert(logged instanceof Error && logged.cause instanceof Error);
+    assert.deepEqual([logged.message, logged.stack, Object.entries(logged)], [link, error.stack, [["code", "E_OWN"]]]);
+    assert.match(inspect(logged.cause), /AggregateError: all.*RangeError: inner.*code: 7/s);
+  });
+
+  it("shows no properties of a value that is no Error", async (t) => {
+    const address = `${origin}/hooks/${secret}`;
+    const { stored } = await fail(t, async () => {
+      throw new Error(`calling ${address}`, { cause: await fetch(address) });
+    });
+    assert.equal(stored, `Error: calling ${origin}: [Response]`);
+    const plain: unknown = { message: "declined", code: 402, ...headers };
+    const thrown = await fail(t, () => {
+      throw plain;
+    });
+    assert.deepEqual(Object.values(thrown), Array(2).fill("{ message: 'declined', code: 402 }"));
+  });
+});
