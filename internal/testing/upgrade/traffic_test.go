@@ -3,17 +3,23 @@
 package upgrade
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/peer"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -117,6 +123,39 @@ func TestReleaseOpensTheStoresOfThisVersion(t *testing.T) {
 		t.Run(kind, func(t *testing.T) { test(t, newPlace(t, kind)) })
 		t.Run(kind+" with a fence", func(t *testing.T) { test(t, restore(t, fencedOut.Short(), kind)) })
 	}
+}
+
+// The release gives a job up after ten attempts. It must still run one that has failed more often in this version.
+func TestReleaseRunsAnOrderedJobAfterALongOutage(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	atPlaces(t, kindsToTest("sqlite"), func(t *testing.T, at processes.Place) {
+		const failures = 15
+		ids := []string{"n0/first", "n0/second"}
+		clock := newClock(time.Now().Add(-2 * failures * 24 * time.Hour))
+		use(t, at, clock, func(db processes.Database) {
+			newer := peer.Worker{DB: db, Name: "new"}
+			do(t, newer, peer.Prepare)
+			do(t, newer, peer.Record, ids...)
+			var attempted []string
+			quiet := occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)}
+			worker := occurrence.NewWorker(db, peer.Backlog(peer.EventStore).Scope(), quiet)
+			kind := occurrence.Define[string]("job", occurrence.JobOptions{})
+			kind.Handle(worker, func(_ context.Context, id string, _ occurrence.Claimed) error {
+				attempted = append(attempted, id)
+				return errors.New("the provider is away")
+			})
+			for range failures {
+				_, err := worker.RunDue(t.Context())
+				require.NoError(t, err)
+				clock.add(24 * time.Hour)
+			}
+			require.Equal(t, slices.Repeat(ids[:1], failures), attempted)
+		})
+		older := startRelease(t, release.Newest, at, "old")
+		assert.Equal(t, ids, do(t, older, peer.Work))
+		assert.Empty(t, do(t, older, peer.Verify))
+	})
 }
 
 // beginWork writes a record of each kind in a namespace, and leaves a flow and a delivery unfinished.
