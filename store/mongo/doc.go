@@ -115,7 +115,7 @@
 // The data is in countersign_rows and countersign_events, and the schema's version in
 // countersign_schema. They can't be sharded, but other collections of the same database can. The processes
 // tell each other what they are doing in countersign_coordination, which needs no backup. In a store that was
-// migrated from a release up to 0.13, the names of the collections with data end in _8: see docs/run/fence.md.
+// migrated from a release up to 0.13, the names of the collections with data end in _8: see "The fence" below.
 //
 // # Shards
 //
@@ -140,7 +140,7 @@
 //
 // # The fence
 //
-// The migration to the eighth format shuts out older processes, as docs/run/fence.md describes. Such a process can find
+// The migration to the eighth format shuts out older processes, as CHANGELOG.md describes. Such a process can find
 // nothing instead of failing, for example if it claims or prunes only the jobs of one tenant. It changes nothing, and
 // its Status.WriteError is set.
 //
@@ -152,4 +152,11 @@
 //  1. Stop the old process, and find its request by the ids in that collection.
 //  2. Drop the collection, start again, and run "countersign verify".
 //  3. Repeat the request.
+//
+// A backup from before the migration lacks the moved collections, whose names end in _8. So "mongorestore --drop"
+// leaves them in a database that was migrated. The next migration then fails before it changes anything, and names
+// them. Drop those, and keep the restored ones.
+//
+// The migration renames collections, which the strict Stable API doesn't allow. With such a client, run
+// "countersign migrate" once.
 package mongo

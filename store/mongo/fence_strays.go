@@ -27,7 +27,8 @@ func (s *Store) mergeStrays(ctx context.Context, name string) error {
 			})
 			if hasCode(err, codeDuplicateKey) {
 				return &store.UnusableError{Err: err, Reason: fmt.Sprintf("a process of release 0.13 or older has written "+
-					"to the collection %q during the migration, and the store contradicts it: see docs/run/fence.md", stray)}
+					"to the collection %q during the migration, and the store contradicts it: "+
+					`see "The fence" in the documentation of package store/mongo`, stray)}
 			}
 			return err
 		})
