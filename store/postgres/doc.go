@@ -96,7 +96,7 @@
 //   - one for each store to renew leases while the pool is exhausted, up to a quarter of the pool's
 //     size or two, whichever is more
 //   - a quarter of the pool's size, and at least two, for reads beside your transactions, and to
-//     look for a new primary during long ones
+//     look for a new primary during long ones. A handle from [OpenDB] can lend one of them
 //   - two to wait for the standby in [Tx.Committed]
 //   - as many as your pool has, while that waits for a silent host without a connect_timeout
 //

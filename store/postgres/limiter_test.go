@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/backendtest"
@@ -83,11 +84,91 @@ func TestTransactionsLeaveAConnectionForReads(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer db.Close()
-			crowd(t, tenantsPoolSize-1, func(ctx context.Context, body func(context.Context) error) error {
-				return a.OnSQL(db).InTx(ctx, func(ctx context.Context, _ *postgres.SQLTx) error { return body(ctx) })
-			}, db.PingContext)
+			crowd(t, tenantsPoolSize-1, inTxOn(a, db), db.PingContext)
 		})
 	}
+}
+
+func inTxOn(s *postgres.Store, db *sql.DB) func(context.Context, func(context.Context) error) error {
+	return func(ctx context.Context, body func(context.Context) error) error {
+		return s.OnSQL(db).InTx(ctx, func(ctx context.Context, _ *postgres.SQLTx) error { return body(ctx) })
+	}
+}
+
+// keepConnection does what a migration tool or an advisory lock does.
+func keepConnection(t *testing.T, db *sql.DB) *sql.Conn {
+	t.Helper()
+	conn, err := db.Conn(t.Context())
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = conn.Close() })
+	return conn
+}
+
+func TestKeptConnectionTakesASlot(t *testing.T) {
+	parallel(t)
+	pool := tenantsPool(t)
+	s := openTenant(t, pool, postgres.DefaultSchema)
+	onPlainAndWrapped(t, pool, func(t *testing.T, db *sql.DB, _ bool) {
+		kept := keepConnection(t, db)
+		crowd(t, tenantsPoolSize-2, inTxOn(s, db), db.PingContext)
+		crowd(t, tenantsPoolSize-1, inTxOf(s), pool.Ping)
+		require.NoError(t, kept.Close())
+		crowd(t, tenantsPoolSize-1, inTxOn(s, db), db.PingContext)
+
+		for range tenantsPoolSize - 1 {
+			keepConnection(t, db)
+		}
+		crowd(t, 1, inTxOn(s, db), func(context.Context) error { return nil })
+	})
+}
+
+func TestConnectionThatIsKeptWhileAllSlotsAreBusy(t *testing.T) {
+	parallel(t)
+	pool := tenantsPool(t)
+	s := openTenant(t, pool, postgres.DefaultSchema)
+	db := postgres.OpenDB(pool)
+	defer db.Close()
+	for name, tt := range map[string]struct {
+		slots int
+		inTx  func(context.Context, func(context.Context) error) error
+		read  func(context.Context) error
+	}{"handle": {tenantsPoolSize - 1, inTxOn(s, db), db.PingContext}, "pool": {tenantsPoolSize, inTxOf(s), pool.Ping}} {
+		t.Run(name, func(t *testing.T) {
+			keep := sync.OnceFunc(func() { keepConnection(t, db) })
+			crowd(t, tt.slots, tt.inTx, func(ctx context.Context) error {
+				keep() // before any of the running transactions reads
+				return tt.read(ctx)
+			})
+			crowd(t, tt.slots-1, tt.inTx, tt.read)
+		})
+	}
+}
+
+// Such a read looks like a loan.
+func TestReadWithoutTheHandlersContextDoesNotWaitForASlot(t *testing.T) {
+	parallel(t)
+	pool := tenantsPool(t)
+	db := postgres.OpenDB(pool)
+	defer db.Close()
+	s := openTenant(t, pool, postgres.DefaultSchema)
+	crowd(t, tenantsPoolSize-1, inTxOn(s, db), func(context.Context) error { return db.PingContext(t.Context()) })
+}
+
+func TestCloseDoesNotWaitForAKeptConnection(t *testing.T) {
+	parallel(t)
+	dsn := migratedDatabase(t, serverDSN(t))
+	var s *postgres.Store
+	require.NoError(t, backendtest.WhileBusy(func() (err error) {
+		s, err = postgres.Open(t.Context(), dsn, &postgres.Options{BusyTimeout: 200 * time.Millisecond})
+		return err
+	}))
+	db := postgres.OpenDB(s.Pool())
+	defer db.Close()
+	kept := keepConnection(t, db)
+	require.ErrorAs(t, s.Close(), new(*store.BusyError))
+	require.NoError(t, kept.PingContext(t.Context()))
+	require.NoError(t, kept.Close())
+	backendtest.Await(t, "the closing of the pool", func() bool { return s.Pool().Stat().TotalConns() == 0 })
 }
 
 // stdlib.OpenDBFromPool doesn't tell its pool. The store's own transactions count only if that is the store's.
@@ -98,9 +179,7 @@ func TestHiddenPoolIsToldFromTheStores(t *testing.T) {
 	s := openTenant(t, pool, postgres.DefaultSchema)
 	onHandle := func(db *sql.DB) func(context.Context, func(context.Context) error) error {
 		t.Cleanup(func() { assert.NoError(t, db.Close()) })
-		return func(ctx context.Context, body func(context.Context) error) error {
-			return s.OnSQL(db).InTx(ctx, func(ctx context.Context, _ *postgres.SQLTx) error { return body(ctx) })
-		}
+		return inTxOn(s, db)
 	}
 
 	larger := stdlib.OpenDBFromPool(callersPool(t, setting(dsn, "pool_max_conns", "4")))

@@ -16,7 +16,7 @@ type sharedPool struct {
 	pool   *pgxpool.Pool
 	stores int // those that are open; sharedPools.mu guards it
 
-	reading    connections.SidePool // for short reads on behalf of a transaction that holds a connection
+	reading    connections.SidePool // for short reads on behalf of a transaction that holds a connection, and one loan
 	confirming connections.SidePool // to wait for the standby after a caller's commit
 	reserve    connections.SidePool // for the renewals of leases
 	detour     connections.SidePool // replaces a user's pool while that waits for a silent host
@@ -29,6 +29,7 @@ type sharedPool struct {
 	migrations chan struct{} // see takeMigrationTurn
 
 	isPoolerChecked atomic.Bool // see checkPooler
+	isLending       atomic.Bool // see connectBesidePool
 }
 
 // sharedPools finds the sharedPool of a pool. It keeps none alive whose stores were dropped without Close.
@@ -50,6 +51,16 @@ func joinPool(pool *pgxpool.Pool) *sharedPool {
 	}
 	p.stores++
 	return p
+}
+
+// findSharedPool returns nil if no store is open on the pool.
+func findSharedPool(pool *pgxpool.Pool) *sharedPool {
+	sharedPools.mu.Lock()
+	defer sharedPools.mu.Unlock()
+	if p := sharedPools.byPool[weak.Make(pool)].Value(); p != nil && p.stores > 0 {
+		return p
+	}
+	return nil
 }
 
 // forgetPool removes the entry of a pool, unless a newer sharedPool has taken it.
@@ -80,28 +91,34 @@ func newSharedPool(pool *pgxpool.Pool) *sharedPool {
 	}
 }
 
-// leave closes the side pools if no other store uses them.
-func (p *sharedPool) leave() {
+// leave reports whether no other store uses the side pools.
+func (p *sharedPool) leave() (isLast bool) {
 	sharedPools.mu.Lock()
+	defer sharedPools.mu.Unlock()
 	p.stores--
-	isLast := p.stores == 0
-	sharedPools.mu.Unlock()
-	if !isLast {
-		return
-	}
-	for _, side := range p.sidePools() {
-		side.Close()
-	}
+	return p.stores == 0
 }
 
 func (p *sharedPool) sidePools() []*connections.SidePool {
 	return []*connections.SidePool{&p.reading, &p.confirming, &p.reserve, &p.detour, &p.overflow}
 }
 
-// closePools closes the pools that only this store uses.
-func (s *Store) closePools() {
-	s.shared.leave()
-	if s.ownsPool {
-		s.pool.Close()
+// closePools begins to close the pools that only this store uses. Each waits for its connections, also for one that a
+// user never gives back, so none waits for another.
+func (s *Store) closePools() (closed <-chan struct{}) {
+	var closing sync.WaitGroup
+	if s.shared.leave() {
+		for _, side := range s.shared.sidePools() {
+			closing.Go(side.Close)
+		}
 	}
+	if s.ownsPool {
+		closing.Go(s.pool.Close)
+	}
+	done := make(chan struct{})
+	go func() {
+		closing.Wait()
+		close(done)
+	}()
+	return done
 }

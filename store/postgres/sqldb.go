@@ -162,6 +162,10 @@ func (d SQLStore) acquire(ctx context.Context) (*sql.Conn, pgxDriverConn, error)
 		if inside.conn == nil {
 			return nil
 		}
+		if inside.own != nil {
+			// The transaction has a slot. But database/sql connects without its context if it has had to wait.
+			inside.own.endLoan()
+		}
 		return checkEncoding(inside.conn)
 	})
 	if err != nil {

@@ -2,12 +2,15 @@ package postgres_test
 
 import (
 	"context"
+	"database/sql"
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -25,6 +28,104 @@ func TestOpenDBKeepsNoConnectionOfItsPool(t *testing.T) {
 
 	require.NoError(t, db.Close())
 	assert.NoError(t, pool.Ping(t.Context()))
+}
+
+// database/sql connects in the background for a caller that waits for the handle's limit.
+func TestOpenDBKeepsNoConnectionWhoseCallerHasLeft(t *testing.T) {
+	parallel(t)
+	pool := callersPool(t, setting(serverDSN(t), "pool_max_conns", "1"))
+	db := postgres.OpenDB(pool)
+	defer db.Close()
+	db.SetMaxIdleConns(10)
+	db.SetMaxOpenConns(1)
+	release := exhaust(t, pool)
+	arrive := func() (leave func()) {
+		ctx, cancel := context.WithCancel(t.Context())
+		left := make(chan error)
+		go func() { left <- db.PingContext(ctx) }()
+		return func() {
+			cancel()
+			assert.ErrorIs(t, <-left, context.Canceled)
+		}
+	}
+	leaveFirst := arrive()
+	backendtest.Await(t, "the wait for the pool", func() bool { return db.Stats().OpenConnections == 1 })
+	leaveSecond := arrive()
+	backendtest.Await(t, "the wait for the handle", func() bool { return db.Stats().WaitCount == 1 })
+	leaveFirst()
+	leaveSecond()
+	release()
+	backendtest.Await(t, "the connection's return", func() bool { return db.Stats().OpenConnections == 0 })
+	assert.Zero(t, pool.Stat().AcquiredConns())
+}
+
+var allModes = []string{"cache_statement", "cache_describe", "describe_exec", "exec", "simple_protocol"}
+
+// onOneConnection runs a test in each of pgx's modes, with a table of its own.
+func onOneConnection(t *testing.T, test func(t *testing.T, pool *pgxpool.Pool, db *sql.DB)) {
+	for _, mode := range allModes {
+		t.Run(mode, func(t *testing.T) {
+			pool := callersPool(t, setting(inMode(serverDSN(t), mode), "pool_max_conns", "1"))
+			db := postgres.OpenDB(pool)
+			defer db.Close()
+			require.NoError(t, errorOf(db.ExecContext(t.Context(), "CREATE TEMP TABLE notes (n int, doc jsonb, raw bytea)")))
+			test(t, pool, db)
+		})
+	}
+}
+
+func TestPreparedStatementKnowsTheTypesOfItsParameters(t *testing.T) {
+	parallel(t)
+	onOneConnection(t, func(t *testing.T, _ *pgxpool.Pool, db *sql.DB) {
+		insert, err := db.PrepareContext(t.Context(), "INSERT INTO notes VALUES ($1, $2, $3) RETURNING concat_ws('|', n, doc, raw)")
+		require.NoError(t, err)
+		defer insert.Close()
+		for want, args := range map[string][]any{
+			`1|{"a": "it's"}|\x005c27`: {1, []byte(`{"a":"it's"}`), []byte("\x00\\'")},
+			`-2|{"b": 2}|\x`:           {sql.NullInt64{Int64: -2, Valid: true}, map[string]int{"b": 2}, []byte{}},
+			``:                         {sql.NullInt64{}, nil, []byte(nil)},
+		} {
+			var got string
+			require.NoError(t, insert.QueryRowContext(t.Context(), args...).Scan(&got))
+			assert.Equal(t, want, got)
+			require.NoError(t, errorOf(insert.ExecContext(t.Context(), args...)))
+		}
+	})
+}
+
+func TestPreparedStatementFollowsItsTable(t *testing.T) {
+	parallel(t)
+	onOneConnection(t, func(t *testing.T, pool *pgxpool.Pool, db *sql.DB) {
+		ctx := t.Context()
+		query, err := db.PrepareContext(ctx, "SELECT * FROM notes LIMIT $1; -- all columns")
+		require.NoError(t, err)
+		defer query.Close()
+		requireColumns := func(query *sql.Stmt, want int) {
+			t.Helper()
+			rows, err := query.QueryContext(ctx, 1)
+			require.NoError(t, err)
+			defer rows.Close()
+			columns, err := rows.Columns()
+			require.NoError(t, err)
+			require.Len(t, columns, want)
+		}
+		requireColumns(query, 3)
+
+		require.NoError(t, errorOf(pool.Exec(ctx, "ALTER TABLE notes ADD a int")))
+		requireColumns(query, 4)
+
+		for _, end := range []func(*sql.Tx) error{(*sql.Tx).Rollback, (*sql.Tx).Commit} {
+			tx, err := db.BeginTx(ctx, nil)
+			require.NoError(t, err)
+			defer tx.Rollback()
+			inTx := tx.StmtContext(ctx, query)
+			requireColumns(inTx, 4)
+			require.NoError(t, errorOf(tx.ExecContext(ctx, "SELECT ';'; /* next */ alter table notes add b int")))
+			requireColumns(inTx, 5)
+			require.NoError(t, end(tx))
+		}
+		requireColumns(query, 5)
+	})
 }
 
 func TestOpenDBChecksPreparedStatements(t *testing.T) {

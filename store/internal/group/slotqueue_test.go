@@ -252,3 +252,52 @@ func TestSlotQueueLosesAndAddsNoSlot(t *testing.T) {
 		assert.ErrorAs(t, err, new(*store.BusyError))
 	})
 }
+
+// takeFree returns all slots that are free now.
+func takeFree(t *testing.T, queue *group.SlotQueue) (slots []group.Slot) {
+	for {
+		slot, err := queue.Acquire(t.Context(), group.RequestLane, time.Second)
+		if err != nil {
+			return slots
+		}
+		slots = append(slots, slot)
+	}
+}
+
+func TestLoansTakeSlots(t *testing.T) {
+	for name, tt := range map[string]struct{ running, loans, left int }{
+		"a free one":              {loans: 1, left: 5},
+		"all but one":             {loans: 9, left: 1},
+		"the next to be released": {running: 6, loans: 1, left: 5},
+		"half of the busy ones":   {running: 6, loans: 9, left: 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				queue := group.NewSlotQueue(6, false)
+				var running []group.Slot
+				for range tt.running {
+					running = append(running, mustAcquire(t.Context(), t, queue, group.RequestLane))
+				}
+				var ends []func()
+				for range tt.loans {
+					end, isCrowded := queue.Lend()
+					assert.Equal(t, tt.running > 0, isCrowded)
+					ends = append(ends, end)
+				}
+				for _, slot := range running {
+					slot.Release()
+				}
+				assert.Len(t, takeFree(t, queue), tt.left)
+
+				for range 6 {
+					go func() { _, _ = queue.Acquire(t.Context(), group.RequestLane, time.Hour) }()
+				}
+				synctest.Wait()
+				for _, end := range ends {
+					end()
+				}
+				assert.Equal(t, tt.left, queue.Waiting(), "the waiters get the slots of the loans")
+			})
+		})
+	}
+}
