@@ -124,6 +124,17 @@ func TestStoreThatHasLostItsIDRefusesToClaim(t *testing.T) {
 	}
 }
 
+// It would otherwise give its id to the work of a failed restore, or to all copies of a template.
+func TestRunningProcessWritesNoIDIntoAStoreThatHasSentWork(t *testing.T) {
+	ctx, db := t.Context(), memory.New()
+	require.NoError(t, errors.Join(recordOne(ctx, db), claimDefinedJobs(ctx, db), sendOne(ctx, db)))
+	damage(t, db, "store", map[string]any{"name": "id"}, nil)
+	err := claimMessages(ctx, db)
+	require.ErrorAs(t, err, new(*store.UnusableError))
+	assert.Regexp(t, "restore.*template.*test has emptied", err)
+	assert.NotContains(t, propertiesOf(t, db), "id")
+}
+
 func TestStoreFromBeforeJobsHadKeysGetsAnID(t *testing.T) {
 	s := newJobShop(t)
 	s.record(tenant(0), jobs(2, occurrence.Record{Trigger: "a"}))

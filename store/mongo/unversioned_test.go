@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
@@ -62,5 +63,31 @@ func TestUnversionedStore(t *testing.T) {
 		require.ErrorAs(t, err, new(*store.UnusableError))
 		assert.ErrorContains(t, err, "countersign_schema is empty")
 		assert.ErrorContains(t, err, problem)
+	}
+}
+
+func TestDatabaseThatIsEmptiedUnderAnOpenStore(t *testing.T) {
+	t.Parallel()
+	for name, empty := range map[string]func(*testing.T, *driver.Database){
+		"dropped": func(t *testing.T, db *driver.Database) { require.NoError(t, db.Drop(t.Context())) },
+		"deleted": func(t *testing.T, db *driver.Database) {
+			all, err := db.ListCollectionNames(t.Context(), bson.D{})
+			require.NoError(t, err)
+			for _, name := range all {
+				require.NoError(t, errorOf(db.Collection(name).DeleteMany(t.Context(), bson.D{})))
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			opts := &mongo.Options{Database: freshDatabase(t), BusyTimeout: patience}
+			db := callersClient(t, server(t)).Database(opts.Database)
+			backendtest.EmptiedTables(t, func(t *testing.T) store.Backend {
+				s, err := mongo.Open(t.Context(), server(t), opts)
+				require.NoError(t, err)
+				t.Cleanup(func() { assert.NoError(t, s.Close()) })
+				return s
+			}, func(t *testing.T) { empty(t, db) })
+		})
 	}
 }

@@ -18,6 +18,8 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -213,4 +215,21 @@ func TestLogicalReplicationKeepsKeysAndDelays(t *testing.T) {
 	want := keysOfDueJobs(t, from)
 	require.Len(t, want, 2)
 	assert.Equal(t, want, keysOfDueJobs(t, to))
+}
+
+func TestTablesThatAreEmptiedUnderAnOpenStore(t *testing.T) {
+	parallel(t)
+	dsn := migratedDatabase(t, serverDSN(t))
+	var tables []string
+	for _, table := range engine.Tables() {
+		tables = append(tables, `countersign."`+table.Name+`"`)
+	}
+	truncate := "TRUNCATE " + strings.Join(tables, ", ")
+	backendtest.EmptiedTables(t, func(t *testing.T) store.Backend { return openUntilEnd(t, dsn) },
+		func(t *testing.T) { require.NoError(t, adminExec(dsn, truncate)) })
+
+	require.NoError(t, adminExec(dsn, "TRUNCATE countersign.schema_versions"))
+	require.ErrorContains(t, errorOf(open(t.Context(), dsn)), "must leave out countersign.schema_versions")
+	require.NoError(t, adminExec(dsn, truncate))
+	openUntilEnd(t, dsn)
 }

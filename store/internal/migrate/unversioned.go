@@ -18,7 +18,8 @@ func Unversioned(versionTable string, problem error) error {
 	why := strings.Replace(unusable.Reason, "its schema version", "the current schema version", 1) // see Mismatch
 	return &store.UnusableError{Err: unusable.Err, Reason: fmt.Sprintf(
 		"%[1]s is empty, as after a schema-only dump or a TRUNCATE, and %[2]s. Restore the rows of %[1]s from the original database or a backup. "+
-			"If you need none of the data, drop the library's tables, views and functions instead, and run countersign migrate", versionTable, why)}
+			"If you need none of the data, drop the library's tables, views and functions instead, and run countersign migrate. "+
+			"A test that empties the tables under an open store must leave out %[1]s: if one has not, close the store, and empty all tables again", versionTable, why)}
 }
 
 // Compact returns SQL without the differences that tools make when they copy a schema: in white space, and in lines that are comments.

@@ -7,7 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/countersign/countersign/store/sqlite/sqlitedb"
 	"github.com/stretchr/testify/assert"
@@ -69,4 +71,22 @@ func TestAlteredUnversionedFileIsRefused(t *testing.T) {
 		require.NoError(t, db.QueryRow("SELECT count(*) FROM countersign_schema").Scan(&versions))
 		assert.Zero(t, versions)
 	}
+}
+
+func TestTablesThatAreEmptiedUnderAnOpenStore(t *testing.T) {
+	t.Parallel()
+	path, db := unversionedFile(t, sqlite.Migrations(), "")
+	backendtest.EmptiedTables(t, func(t *testing.T) store.Backend {
+		s, err := sqlitedb.Open(t.Context(), path, &sqlitedb.Options{BusyTimeout: time.Minute})
+		require.NoError(t, err)
+		t.Cleanup(func() { assert.NoError(t, s.Close()) })
+		return s
+	}, func(t *testing.T) {
+		script := "PRAGMA busy_timeout = 60000; DELETE FROM countersign_schema;"
+		for _, table := range engine.Tables() {
+			script += "DELETE FROM countersign_" + table.Name + ";"
+		}
+		_, err := db.Exec(script)
+		require.NoError(t, err)
+	})
 }

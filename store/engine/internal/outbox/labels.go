@@ -17,7 +17,7 @@ type effectLabels map[inspect.LabelledKey]datasubject.Label
 // readWithLabels reads effects, and then their labels. A server that answers several reads in one round trip is also asked whether any
 // effect has a label, which saves the second one.
 func readWithLabels(
-	ctx context.Context, tx driver.Tx, queued *table.Read[schema.EffectRow], owners []schema.OwnerRow,
+	ctx context.Context, tx driver.Tx, queued *table.Read[schema.EffectRow], owners []schema.OwnerRow, others ...*driver.Read,
 ) ([]schema.EffectRow, effectLabels, error) {
 	anyLabel := table.Find(schema.LabelsOfKind)
 	anyLabel.Limit = 1
@@ -27,7 +27,7 @@ func readWithLabels(
 	if asksFirst {
 		anyLabel.Add(schema.LabelRow{LabelledKey: inspect.LabelledKey{Kind: inspect.LabelledMessage}})
 	}
-	if err := tx.Read(ctx, &queued.Read, &anyLabel.Read); err != nil {
+	if err := tx.Read(ctx, append([]*driver.Read{&queued.Read, &anyLabel.Read}, others...)...); err != nil {
 		return nil, nil, err
 	}
 	rows := queued.Rows()

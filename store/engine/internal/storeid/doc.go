@@ -8,4 +8,9 @@
 //   - Otherwise the first claim request makes it, or the first request that stores a job or an effect.
 //   - A new id is marked as unused until a claim is about to lease the first work. If a store has sent work and has no
 //     id or a marked one, that work has had another id, and claims are refused.
+//
+// A test suite can empty the tables under a process that knows the id. Its next lease would make the store look like
+// one that has lost its id. So a claim reads the id again before it leaves such evidence, which it does when it stores
+// the first definition of a job kind, or gives an owner its first lease. If the id is gone, the process does what a new
+// one would do, except that it writes its former id. So it writes none into a store that has sent other work.
 package storeid

@@ -15,7 +15,8 @@ import (
 var ErrLost = &store.UnusableError{Reason: "the store has sent work under an id that it no longer has, so that work would be repeated under other idempotency keys. " +
 	"After a restore, restore the whole backup again, into an empty database. " +
 	"In a copy of a template, delete the rows '" + schema.IDProperty + "' and '" + schema.UnusedIDProperty + "' of the table store, " +
-	"and insert a row '" + schema.IDProperty + "' with a random value. See docs/run/restore.md"}
+	"and insert a row '" + schema.IDProperty + "' with a random value. " +
+	"If a test has emptied or dropped the tables under an open store, close all stores, and empty all tables again. See docs/run/restore.md"}
 
 // A stage is what a request needs of the id. Each includes those before it.
 type stage int
@@ -35,14 +36,23 @@ type state struct {
 
 func (s state) hasReached(goal stage) bool { return s.id != "" && (goal == existing || !s.isUnused) }
 
-func readState(ctx context.Context, db driver.Reader) (s state, _ error) {
+func readState(ctx context.Context, db driver.Reader) (state, error) {
+	read := findState()
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return state{}, err
+	}
+	return stateOf(read), nil
+}
+
+func findState() *table.Read[schema.PropertyRow] {
 	read := table.Find(schema.PropertyByName)
 	for _, name := range []string{schema.IDProperty, schema.UnusedIDProperty, schema.ImportProperty} {
 		read.Add(schema.PropertyRow{Name: name})
 	}
-	if err := db.Read(ctx, &read.Read); err != nil {
-		return s, err
-	}
+	return read
+}
+
+func stateOf(read *table.Read[schema.PropertyRow]) (s state) {
 	for row := range read.Each {
 		switch row.Name {
 		case schema.IDProperty:
@@ -53,7 +63,7 @@ func readState(ctx context.Context, db driver.Reader) (s state, _ error) {
 			s.isImporting = true
 		}
 	}
-	return s, nil
+	return s
 }
 
 // inspect returns the state, and [ErrLost] if it contradicts the store's work. It looks at that work only if the id has
@@ -86,7 +96,7 @@ func Check(ctx context.Context, db driver.Reader) error {
 
 // plan returns the writes that bring the id to a stage, and the state after them. Of two transactions that make an id,
 // one fails to insert its row, and its driver repeats it.
-func plan(ctx context.Context, db driver.Reader, goal stage, progress *backfill.Progress) (s state, writes []driver.Write, _ error) {
+func (k *Keeper) plan(ctx context.Context, db driver.Reader, goal stage) (s state, writes []driver.Write, _ error) {
 	s, found, err := inspect(ctx, db, goal)
 	if err != nil || s.isImporting || s.hasReached(goal) {
 		return s, nil, err
@@ -94,8 +104,11 @@ func plan(ctx context.Context, db driver.Reader, goal stage, progress *backfill.
 
 	if s.id == "" {
 		s.id = rand.Text()
+		if former := k.cache.former.Load(); former != nil { // other processes may still know it
+			s.id = *former
+		}
 		writes = append(writes, table.Insert(schema.PropertyTable, schema.PropertyRow{Name: schema.IDProperty, Value: s.id}).Write)
-		if progress.IsDone() { // a store without an id has no position: see [backfill.Property]
+		if k.backfill.IsDone() { // a store without an id has no position: see [backfill.Property]
 			writes = append(writes, table.Put(schema.PropertyTable, backfill.Finished()).Write)
 		}
 	}
