@@ -215,7 +215,7 @@ func runPrepared[Result any](
 }
 
 // isStaleStatement reports whether a statement's columns have changed since pgx cached it, in the mode cache_statement
-// or cache_describe. The server's messages can be in any language, so it goes by the function that has raised the error.
+// or cache_describe. The server's messages can be in any language, so it goes by the function in the error.
 func isStaleStatement(err error) bool {
 	e := serverError(err)
 	return e != nil && (e.Routine == "RevalidateCachedQuery" || e.Routine == "PortalSetResultFormat")
