@@ -85,6 +85,17 @@ type Commit struct {
 	// Tenant is optional, and names the namespace that the effects belong to for operators. Without it, they belong to the tenant of
 	// the job or observer that commits, if any. It is no part of the commit's identity.
 	Tenant string `json:",omitzero"`
+
+	// Label is optional, and says whose the owner is. A [Host] sets it in each commit of a [Machine] with DataSubject or
+	// PerTenant. It is no part of the commit's identity, and a store that is not built on package engine can ignore it.
+	Label *OwnerLabel `json:",omitzero"`
+}
+
+// An OwnerLabel says with whom an owner is erased. The effects of its commit carry the owner's data subject, if it has
+// one, in place of that of the context.
+type OwnerLabel struct {
+	DataSubject string                // replaces that of the owner; "" changes nothing
+	Tenant      countersign.Namespace // counts if the owner has none yet; the zero value changes nothing
 }
 
 // Check returns the first error in the commit's form and size: a
@@ -114,6 +125,11 @@ func (c Commit) Check() error {
 	}
 	if err := valid.Text("tenant", c.Tenant, countersign.MaxIdentityBytes); err != nil {
 		return err
+	}
+	if c.Label != nil && c.Label.Tenant != (countersign.Namespace{}) {
+		if err := c.Label.Tenant.Check(); err != nil {
+			return err
+		}
 	}
 	if err := checkItems(len(c.State.AppendEvents) + len(c.Effects) + len(c.Receipts)); err != nil {
 		return err
@@ -222,6 +238,9 @@ func (r TerminalReceipt) check() error {
 // Clone returns a copy that shares no memory with c. A store needs one if it may
 // still read the commit after its call has returned.
 func (c Commit) Clone() Commit {
+	if c.Label != nil {
+		c.Label = new(*c.Label)
+	}
 	c.Inbox.Fingerprint = append([]byte{}, c.Inbox.Fingerprint...)
 	events := c.State.AppendEvents
 	c.State.AppendEvents = make([]Payload, len(events))

@@ -50,7 +50,8 @@ func PlanErasure(ctx context.Context, db store.Backend, q ErasureQuery) (Erasure
 }
 
 // EraseAll erases the records of a plan that have no Obstacle, and then looks again. Of d it needs only the Operator and the Reason, and
-// of the plan's records only the Subject and the Obstacle. Each record gets an entry in the audit log. Named limits forget the id as a key,
+// of the plan's records only the Subject, the Obstacle and the Contents.
+// Each record gets an entry in the audit log. Named limits forget the id as a key,
 // and the keys of the erased jobs, unless other jobs still use them.
 //
 // A name that has the id only as a part can be somebody else's, as "acme-north" is for "acme". Such records and what they have caused
@@ -60,6 +61,9 @@ func PlanErasure(ctx context.Context, db store.Backend, q ErasureQuery) (Erasure
 // It searches again before it begins, so the plan may be old. It touches no record that the plan lacks. A record also stays if it is the
 // only link to one that stays, so that a later search finds both. For the same reason you can call EraseAll again after an error or a
 // crash, with the same plan or a new one: it finds the rest, and does nothing twice.
+//
+// The plan says what lies under each owner and outbox key. If that has changed since, nothing is erased, and the outcome
+// is not complete.
 //
 // Only a scan follows all causes. So for a plan without Scan, EraseAll first scans, for at most 10 seconds. What only the scan finds
 // remains, with the records that lead to it. If the scan takes longer, the erasure keeps each record that may be such a link, and is

@@ -20,25 +20,35 @@ type RecordsWithoutSubject = model.RecordsWithoutSubject
 // EraseDataSubject erases exactly the records that carry a data subject: see [github.com/countersign/countersign.WithDataSubject]. It
 // matches no names, times or payloads. Call it until the result IsComplete. It can't be taken back.
 //
-// It cancels the subject's jobs and flows without undoing or compensating anything, and discards its unpublished messages of relay.Send.
-// Then it deletes payloads, steps, answers, errors, outbox messages and dead letters. The ids of jobs and messages stay, so that no
-// work is repeated, and so does a call in doubt, without its data. Events and owners are untouched, and so are schedules: remove those
-// of the person with [github.com/countersign/countersign/occurrence.Job.Unschedule].
+// It removes the subject's schedules, cancels its jobs and flows without undoing or compensating anything, and discards
+// its unpublished messages of relay.Send. Then it deletes payloads, steps, answers, errors, outbox messages and dead
+// letters. The subject's owners go last, with their timers, when none of its work is left that could command them. The
+// ids of jobs, messages and owners stay, so that no work is repeated, and so does a call in doubt, without its data.
 //
-// The erasure is not complete while a handler or a relay still works on one of the records, or while an owner waits for the
-// publication of one. A job can erase its own subject: pass its handler's context, and it is spared. New work is not refused.
+// An owner or a schedule is the subject's only if the program says so, in durable.Machine or in
+// occurrence.ScheduleOptions. The others that the subject's work has created are listed in LeftAlone, and block nothing.
+// Events are untouched.
+//
+// The erasure is not complete while a handler or a relay still works on one of the records, while an owner waits for the
+// publication of one, or while one of the subject's owners has an effect that is due and not published.
+// A job can erase its own subject: pass its handler's context, and it is spared. New work is not refused.
 //
 // What an observer enqueues or sends inherits the Subject of its event. The erasure cancels none of that work, because
 // it can be the clean-up after the event. It lists it in Remains until it has ended, and then erases it. Work for which
 // the observer's handler has named the subject itself is cancelled like any other. If an observer has enqueued the
 // calling job, the erasure does not wait for younger jobs of that kind, which would wait for the caller in turn.
 //
+// The same holds for a job whose unique key names the subject of its context, and for the ticks of a schedule whose id
+// does. Such a schedule stays in Remains until it is removed, or is set again with a DataSubject or the empty subject.
+//
 // To erase only what a dry run has shown, pass its Seen in d. If records have come or gone since, nothing is erased,
-// and the error is a [*ChangedError]. A job's retry or progress is no change. Records that come during the erasure are
+// and the error is a [*ChangedError]. A job's retry or progress is no change, but an owner's commit is.
+// Records that come during the erasure are
 // listed in Remains. To continue, pass the Seen of the last result. Without Seen, the erasure takes all records.
 //
 // Of d it needs the Operator and the Reason. A call that erases something adds one entry to the audit log, with the subject's hash and
-// the counts. With DryRun it needs neither, and changes nothing. After an error or a crash, call it again,
+// the counts, besides the entries of each erased owner.
+// With DryRun it needs neither, and changes nothing. After an error or a crash, call it again,
 // with a new Seen or none. progress is called with the number of records that it has dealt with, and can be nil.
 // If it returns false, EraseDataSubject stops.
 //

@@ -16,7 +16,7 @@ type TenantErasure = model.TenantErasure
 type TenantRecords = model.TenantRecords
 
 // EraseTenant erases a namespace, and all that its stored tenants and causes lead to. Call it until the result IsComplete: from then on,
-// nothing that was recorded for the tenant before is run or sent. It can't be taken back. It has three phases:
+// none of the jobs and outbox messages that it has found is run or sent. It can't be taken back. It has three phases:
 //
 //  1. It pauses the tenant's job kinds, cancels its jobs and flows without undoing or compensating anything, removes its schedules, and
 //     discards its unpublished outbox messages. That includes the jobs that the tenant has caused in queues without a tenant,
@@ -24,10 +24,14 @@ type TenantRecords = model.TenantRecords
 //     It deletes the rows of new_jobs that ask for such jobs, also those that are dead letters.
 //  2. When no handler or relay holds a lease for any of these, it erases the records outside of the namespace:
 //     those jobs, outbox messages, answers, dead letters and the keys of named limits. Until then it returns with Remains.
+//     The owners of machines with PerTenant go last, and are closed for good.
 //  3. It drops the namespace, with its jobs, events and observers.
 //
 // A call in doubt, such as one that the erasure has interrupted, is not looked up any more. Its record stays for an operator, with the
 // idempotency key and without data, and is among LeftAlone. If you need more than that key to resolve it, do so first: a dry run has it too.
+//
+// Any other owner that the tenant's work has created, and any schedule that it has created in another queue, is among
+// LeftAlone and goes on working.
 //
 // The records of other tenants stay, even if this one has caused them. Nothing is found by a name or a payload, and
 // [TenantErasure].Unknown says which records that misses. Stop recording work for the tenant first: new work is not refused.

@@ -91,3 +91,15 @@ func HasPart(name, id string) bool {
 		from = start + 1
 	}
 }
+
+// ScheduleOfTick returns the id of the schedule whose tick has this idempotency id: see [occurrence.Schedule.Tick].
+func ScheduleOfTick(id string) (schedule string, ok bool) {
+	_, rest, _ := strings.Cut(id, "/")
+	last := strings.LastIndex(rest, "/")
+	if last < 0 {
+		return "", false
+	}
+	s := occurrence.Schedule{ID: rest[:last]}
+	at, err := time.Parse(time.RFC3339, rest[last+1:])
+	return s.ID, err == nil && s.Tick(at).IdempotencyID == id
+}

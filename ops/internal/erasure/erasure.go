@@ -41,9 +41,10 @@ func Erase(ctx context.Context, s record.Store, d model.Decision, plan model.Era
 		return model.ErasureOutcome{}, limitError(plan.ErasureQuery)
 	}
 	r := newRun(p, d)
-	r.keepOthers(plan, isConfirmed)
-	if err := r.eraseInOrder(ctx, progress); err != nil || r.outcome.IsStopped {
-		return r.outcome, err
+	if isUnchanged := r.keepOthers(plan, isConfirmed); isUnchanged {
+		if err := r.eraseInOrder(ctx, progress); err != nil || r.outcome.IsStopped {
+			return r.outcome, err
+		}
 	}
 	if err := r.lookAgain(ctx, plan); err != nil {
 		return r.outcome, err

@@ -7,8 +7,9 @@ import (
 	"github.com/countersign/countersign/internal/inspect"
 )
 
-// observedWork is the work that has inherited a data subject from an event. An erasure cancels none of it, because it
-// can be the clean-up after that event, such as the end of a subscription. It erases each record once that has ended.
+// observedWork is the work that has inherited a data subject from an event, a unique key or a schedule's id. An erasure
+// cancels none of it, because it can be a clean-up, such as the end of a subscription, or serve others too. It erases
+// each record once that has ended.
 type observedWork struct {
 	has    map[inspect.LabelledKey]bool
 	isOpen map[inspect.LabelledKey]bool // the jobs and outbox messages that have not ended
@@ -49,7 +50,7 @@ func (w observedWork) isNeeded(l inspect.Labelled) bool {
 	return len(w.openFamilies) > 0
 }
 
-// spareLaterErasers adds to spared the observers' unfinished jobs that have the caller's kind and are younger, with
+// spareLaterErasers adds to spared the inherited unfinished jobs that have the caller's kind and are younger, with
 // their families. After a repeated event, two such jobs would wait for each other. This way the older one finishes,
 // and the younger one then erases it.
 func (r *subjectRun) spareLaterErasers(inherited []inspect.Labelled, roots map[countersign.Subject]countersign.Subject, spared map[countersign.Subject]bool) {

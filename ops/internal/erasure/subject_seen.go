@@ -28,6 +28,13 @@ func nameInToken(l inspect.Labelled) string {
 	if l.Kind == inspect.LabelledJob {
 		return string(l.Record)
 	}
+	switch l.Kind {
+	case inspect.LabelledSchedule:
+		return string(l.Record)
+	case inspect.LabelledOwner: // a commit changes what its erasure deletes
+		return fmt.Sprintf("%s %d", l.Record, l.Position)
+	default:
+	}
 	if !isError(l.Kind) {
 		return fmt.Sprintf("%s %q %d", l.Record, l.C, l.CreatedAt)
 	}
@@ -45,10 +52,20 @@ func nameOfRowInToken(row inspect.NewJob) string {
 	return string(row.Subject())
 }
 
+// wholesInToken returns the records whose confirmation includes a job: the first job of its family, and its schedule.
+func wholesInToken(l inspect.Labelled, roots map[countersign.Subject]countersign.Subject) []countersign.Subject {
+	wholes := []countersign.Subject{roots[l.Record]}
+	if id, isTick := inspect.ScheduleOfTick(l.Job.IdempotencyID); isTick {
+		wholes = append(wholes, record.ScheduleSubject(l.Job.Scope, id))
+	}
+	return wholes
+}
+
 // admit reports whether the run may take a record, and adds it to the round's token if so. A run with a token takes
-// only the records of its first round, and the children of those flows. root is empty unless the record is a job.
-func (r *subjectRun) admit(round *subjectRound, name string, subject, root countersign.Subject) bool {
-	if r.confirmed != nil && !r.confirmed[name] && !r.confirmed[string(root)] {
+// only the records of its first round, and the children and ticks of those: see [wholesInToken].
+func (r *subjectRun) admit(round *subjectRound, name string, subject countersign.Subject, wholes ...countersign.Subject) bool {
+	isConfirmed := func(whole countersign.Subject) bool { return r.confirmed[string(whole)] }
+	if r.confirmed != nil && !r.confirmed[name] && !slices.ContainsFunc(wholes, isConfirmed) {
 		round.blocked.add(note{subject: subject, obstacle: obstacleAfterPreview})
 		return false
 	}

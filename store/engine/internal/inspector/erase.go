@@ -45,7 +45,7 @@ func (in *inspector) ReadErasable(ctx context.Context, jobs []occurrence.ReadOcc
 		item := row.ToItem(in.scopes[row.Queue])
 		job := inspect.ErasableJob{Occurrence: item.Public(), HeldUntil: item.HeldUntil}
 		job.IsErased = !hasSum[schema.IDOf(item.ID)] && row.UniqueKey == "" && row.LimitKey == "" // older releases leave these keys
-		if schedule, isTick := scheduleOfTick(row.IdempotencyID); isTick {
+		if schedule, isTick := inspect.ScheduleOfTick(row.IdempotencyID); isTick {
 			job.Schedule = schedule
 		}
 		found = append(found, job)

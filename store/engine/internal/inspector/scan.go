@@ -187,7 +187,7 @@ func isCall(subject countersign.Subject) bool {
 func (s *nameScan) jobs(ctx context.Context, queue int64, scope countersign.Scope) {
 	scanRows(ctx, s, jobNamesAfter, schema.OccurrenceRowAt(queue, 0), func(r schema.OccurrenceRow) {
 		id := r.IdempotencyID
-		if schedule, isTick := scheduleOfTick(id); isTick { // the parts of its time are nobody's id
+		if schedule, isTick := inspect.ScheduleOfTick(id); isTick { // the parts of its time are nobody's id
 			id = schedule
 		}
 		if s.isCaused(r.Cause) || slices.ContainsFunc([]string{id, r.UniqueKey, r.OrderKey, r.LimitKey}, s.isRelated) {

@@ -37,7 +37,7 @@ func (in *inspector) RecentTicks(ctx context.Context, schedules []inspect.Schedu
 	}
 	ticks := map[inspect.ScheduleName][]time.Time{}
 	for row := range read.Each {
-		id, isTick := scheduleOfTick(row.IdempotencyID)
+		id, isTick := inspect.ScheduleOfTick(row.IdempotencyID)
 		if !isTick {
 			continue
 		}

@@ -1,15 +1,21 @@
 package labels
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/inspect"
+	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/answers"
+	"github.com/countersign/countersign/store/engine/internal/inspector"
 	"github.com/countersign/countersign/store/engine/internal/jobs/joberase"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -17,7 +23,10 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var lockLabel = table.With(schema.LabelByKey, table.Locked)
+var (
+	lockLabel    = table.With(schema.LabelByKey, table.Locked)
+	lockSchedule = table.NewQuery(schema.ScheduleTable, "queue_key schedule_id", "", table.Locked)
+)
 
 func unknownErasure(err error) error { return &audit.UnknownOutcomeError{Err: err} }
 
@@ -33,7 +42,13 @@ func Erase(ctx context.Context, h *txn.Handle, r inspect.Labelled, operator, rea
 		hadData = err == nil && !erased.Already
 	}
 	err = txn.Run(ctx, h.DB, func(ctx context.Context, tx driver.Tx) (err error) {
-		if r.Kind != inspect.LabelledJob {
+		switch {
+		case r.Kind == inspect.LabelledSchedule && r.Record != "":
+			hadData, err = removeSchedule(ctx, tx, r)
+			return err
+		case r.Kind == inspect.LabelledSchedule || r.Kind == inspect.LabelledOwner:
+			return deleteOrphans(ctx, tx, []schema.LabelRow{row})
+		case r.Kind != inspect.LabelledJob:
 			if hadData, err = eraseReceived(ctx, tx, row); err != nil {
 				return err
 			}
@@ -47,6 +62,64 @@ func Erase(ctx context.Context, h *txn.Handle, r inspect.Labelled, operator, rea
 		return deleteLabels(ctx, tx, gone)
 	}, unknownErasure)
 	return hadData && err == nil, err
+}
+
+// removeSchedule removes a schedule with its labels, unless it has got another subject since it was listed.
+func removeSchedule(ctx context.Context, tx driver.Tx, r inspect.Labelled) (isRemoved bool, err error) {
+	scope := scopeOf(r.LabelledKey)
+	queues, err := table.Get(ctx, tx, schema.QueueByScope, 0, schema.QueueRow{Scope: scope})
+	if err != nil || len(queues) == 0 {
+		return false, err
+	}
+	stored := table.Find(lockSchedule, scheduleAt(queues[0].Key, r.C))
+	label := table.Find(schema.LabelByKey, schema.LabelRow{LabelledKey: r.LabelledKey})
+	if err := tx.Read(ctx, &stored.Read, &label.Read); err != nil {
+		return false, err
+	}
+	if stored.Found.Len() == 0 || schema.LabelsByKey(label)[r.LabelledKey].Subject != r.Subject {
+		return false, nil
+	}
+	ticks, err := labelTicks(ctx, tx, scope, stored.Row(0), r.Subject)
+	if err != nil {
+		return false, err
+	}
+	if err := tx.Write(ctx, table.Delete(schema.ScheduleTable, stored.Row(0)).Write, schema.DeleteScheduleLabels(scope, r.C)); err != nil {
+		return false, err
+	}
+	return true, tx.Write(ctx, ticks.Put())
+}
+
+// labelTicks returns labels for the recent ticks that lack the schedule's subject, because they are older than it, or
+// because an older release has recorded them. A tick with another payload can be that of an earlier schedule with the
+// same id, so it gets none.
+func labelTicks(ctx context.Context, tx driver.Tx, scope countersign.Scope, schedule schema.ScheduleRow, subject string) (added schema.LabelRows, err error) {
+	ticks, err := inspector.FindRecentTicks(ctx, tx, schedule)
+	if err != nil {
+		return nil, err
+	}
+	found := table.Find(schema.LabelByKey)
+	for _, tick := range ticks {
+		found.Add(schema.LabelRow{LabelledKey: schema.JobLabelKey(scope, tick.Number)})
+	}
+	if err := tx.Read(ctx, &found.Read); err != nil {
+		return nil, err
+	}
+	labels := schema.LabelsByKey(found)
+	payload := jsonvalue.Identity(nil, schedule.Tick(time.Time{}).Payload, false)
+	for _, tick := range ticks {
+		key := schema.JobLabelKey(scope, tick.Number)
+		if labels[key].Subject != "" {
+			continue
+		}
+		jobs, err := table.Get(ctx, tx, schema.OccurrenceAt, 0, schema.OccurrenceRowAt(schedule.Queue, tick.Number))
+		if err != nil {
+			return nil, err
+		}
+		if len(jobs) > 0 && len(jobs[0].Payload) > 0 && bytes.Equal(jsonvalue.Identity(nil, jobs[0].Payload, false), payload) {
+			added.Add(key, datasubject.Label{Subject: subject})
+		}
+	}
+	return added, nil
 }
 
 // eraseReceived erases what is stored about a message that has come in, if the label still leads to it.

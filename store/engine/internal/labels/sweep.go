@@ -30,17 +30,20 @@ func Sweep(ctx context.Context, db driver.Reader, change Change, after inspect.L
 	if err != nil || len(orphans) == 0 {
 		return next, err
 	}
-	return next, change(ctx, func(ctx context.Context, tx driver.Tx) error {
-		held := table.Find(lockLabel, orphans...)
-		if err := tx.Read(ctx, &held.Read); err != nil {
-			return err
-		}
-		gone, err := orphansAmong(ctx, tx, held.Rows()) // an id can have been used again since
-		if err != nil {
-			return err
-		}
-		return tx.Write(ctx, table.Delete(schema.LabelTable, gone...).Write)
-	})
+	return next, change(ctx, func(ctx context.Context, tx driver.Tx) error { return deleteOrphans(ctx, tx, orphans) })
+}
+
+// deleteOrphans locks labels whose records were gone, and deletes those that still have none.
+func deleteOrphans(ctx context.Context, tx driver.Tx, orphans []schema.LabelRow) error {
+	held := table.Find(lockLabel, orphans...)
+	if err := tx.Read(ctx, &held.Read); err != nil {
+		return err
+	}
+	gone, err := orphansAmong(ctx, tx, held.Rows()) // an id can have been used again since
+	if err != nil {
+		return err
+	}
+	return tx.Write(ctx, table.Delete(schema.LabelTable, gone...).Write)
 }
 
 func orphansAmong(ctx context.Context, db driver.Reader, rows []schema.LabelRow) ([]schema.LabelRow, error) {

@@ -73,7 +73,8 @@ func tickAlike(a, b occurrence.Schedule) bool {
 // Remove is [occurrence.Schedules.RemoveSchedule] for a checked request.
 func (sc *Scheduler) Remove(ctx context.Context, req occurrence.RemoveSchedule) error {
 	return jobqueue.Change(ctx, sc.handle.DB, "remove schedule", func(ctx context.Context, tx driver.Tx) error {
-		queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: cmp.Or(req.Scope, countersign.DefaultScope())})
+		scope := cmp.Or(req.Scope, countersign.DefaultScope())
+		queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: scope})
 		if err := tx.Read(ctx, &queue.Read); err != nil {
 			return err
 		}
@@ -84,13 +85,12 @@ func (sc *Scheduler) Remove(ctx context.Context, req occurrence.RemoveSchedule) 
 		if err := tx.Read(ctx, &stored.Read); err != nil {
 			return err
 		}
-		gone := table.Delete(schema.ScheduleTable)
 		for row := range stored.Each {
 			if req.Trigger == "" || req.Trigger == row.Trigger {
-				gone.Add(row)
+				return tx.Write(ctx, table.Delete(schema.ScheduleTable, row).Write, schema.DeleteScheduleLabels(scope, row.ID))
 			}
 		}
-		return tx.Write(ctx, gone.Write)
+		return nil
 	})
 }
 
