@@ -15,6 +15,7 @@ import (
 // A bulk action touches exactly the records of its preview, each as it was then. Their list travels in the form, and each request
 // works off a part of it. So the server keeps nothing, the action always ends, and a form that is sent twice does nothing twice.
 // The exception is "Run now" for a record that has failed again in between: it gets another attempt.
+// A repeated form counts what the first one has done: see repeated.go.
 const (
 	maxShownItems = 10 // of the preview, and of the records that were left alone
 
@@ -168,28 +169,46 @@ func doBulk(r *request) (response, error) {
 	return page.response(http.StatusOK), nil
 }
 
-// advance handles up to limit records. After an error, the record that it was about remains.
+// advance handles up to limit records, or all if the browser has left.
+// After an error, the record that it was about remains.
 func (p *progress) advance(r *request, d ops.Decision, limit int) error {
 	const batchSize = 20
 	start := time.Now()
-	for batch := range slices.Chunk(p.Remaining[:min(limit, len(p.Remaining))], batchSize) {
+	var wasDone map[countersign.Subject]bool // by an earlier request with this form; nil until it is needed
+	for len(p.Remaining) > 0 && (r.hasLeft() || limit > 0 && time.Since(start) <= maxWorkTime) {
+		size := batchSize
+		if limit > 0 {
+			size = min(size, limit)
+		}
+		batch := p.Remaining[:min(size, len(p.Remaining))]
+		limit -= len(batch)
 		var err error
 		p.ActsReadUntil, err = r.store.outdateUndone(r.Context(), d.Action, cmp.Or(p.ActsReadUntil, p.PreviewedAt), p.Remaining)
 		if err != nil {
 			return err
 		}
 		outcome, err := r.store.do(r.Context(), d, batch...)
+		if wasDone == nil && len(outcome.Changed)+len(outcome.Refused) > 0 {
+			wasDone = r.store.doneSince(r.Context(), d, p.PreviewedAt)
+		}
+		outcome = countAsDone(outcome, wasDone)
 		p.add(r, d.Action, batch, outcome)
 		if err != nil {
 			p.Remaining = p.Remaining[outcome.Done+len(outcome.Changed)+len(outcome.Refused):]
 			return err
 		}
 		p.Remaining = p.Remaining[len(batch):]
-		if time.Since(start) > maxWorkTime {
-			break
-		}
 	}
 	return nil
+}
+
+// countAsDone moves the records that were done before from the changed and refused ones to the done ones.
+func countAsDone(o ops.Outcome, wasDone map[countersign.Subject]bool) ops.Outcome {
+	o.Done += len(o.Changed) + len(o.Refused)
+	o.Changed = slices.DeleteFunc(o.Changed, func(s countersign.Subject) bool { return wasDone[s] })
+	o.Refused = slices.DeleteFunc(o.Refused, func(i ops.Item) bool { return wasDone[i.Subject] })
+	o.Done -= len(o.Changed) + len(o.Refused)
+	return o
 }
 
 // add counts the outcome of a batch.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
@@ -30,7 +31,12 @@ func (p *erasePage) decide(r *request) (response, error) {
 	if p.Form.Objection != "" {
 		return p.preview(r, http.StatusBadRequest)
 	}
-	err := r.store.decideErasure(r.Context(), ops.Decision{Action: action, Reason: p.Form.Reason}, p.Query, subjects)
+	d := ops.Decision{Action: action, Reason: p.Form.Reason}
+	wasDone := r.store.doneSince(r.Context(), d, parseKnown(r.PostForm.Get("previewed")))
+	if subjects = slices.DeleteFunc(subjects, func(s countersign.Subject) bool { return wasDone[s] }); len(subjects) == 0 {
+		return response{redirect: p.URL()}, nil // the form was sent before
+	}
+	err := r.store.decideErasure(r.Context(), d, p.Query, subjects)
 	if text, isMalformed := malformedInput(err); isMalformed {
 		p.Form.Objection = "The " + text + "."
 		return p.preview(r, http.StatusBadRequest)

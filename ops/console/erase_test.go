@@ -1,6 +1,8 @@
 package console_test
 
 import (
+	"strings"
+	"sync"
 	"context"
 	"fmt"
 	"log/slog"
@@ -80,7 +82,7 @@ func TestErasurePreviewsErasesAndSaysThatItIsComplete(t *testing.T) {
 	result := preview.confirmErasure()
 	assert.Contains(t, result.text(), "Complete 3 records were erased")
 	assert.Zero(t, countUnerased(t, db))
-	assert.Contains(t, preview.confirmErasure().text(), "0 records were erased", "the form is sent twice")
+	assert.Contains(t, preview.confirmErasure().text(), "Complete 3 records were erased", "the form is sent twice")
 	log, err := db.ListActs(t.Context(), audit.ListActs{})
 	require.NoError(t, err)
 	require.Len(t, log.Acts, 3)
@@ -108,7 +110,9 @@ func TestErasureWaitsForTheDecisionsAboutListedRecords(t *testing.T) {
 	_, err = db.SettleEffects(t.Context(), relay.SettleEffects{Lease: claims[0].Lease, Results: []relay.Result{{EffectID: "own", Outcome: durable.Applied}}})
 	require.NoError(t, err)
 	result.confirmErasure("listed", "erase", "subject", subjectOf("own"))
-	result.submit("listed", "keep", "reason", "r", "subject", subjectOf("other"))
+	for range 2 { // a double click
+		assert.Equal(t, http.StatusOK, result.submit("listed", "keep", "reason", "r", "subject", subjectOf("other")).status)
+	}
 	done := result.get(eraseLink + "&scan=yes").text()
 	assert.Contains(t, done, "There is nothing to erase")
 	assert.Contains(t, done, "eve has said that it is somebody else's")
@@ -224,4 +228,89 @@ func TestBasicAuthGrantsTheFurtherRightsOnlyOnRequest(t *testing.T) {
 	assert.Zero(t, rightsOf(reader.AllowErase()))
 	_, err := console.New(memory.New(), console.BasicAuth("").AllowErase())
 	require.ErrorIs(t, err, countersign.ErrMalformed)
+}
+
+// submitAndLeave sends the page's form from a browser that does not wait for the answer.
+func (p page) submitAndLeave(typed ...string) {
+	action, fields := p.form(typed...)
+	ctx, leave := context.WithCancel(p.t.Context())
+	leave()
+	req := httptest.NewRequestWithContext(ctx, http.MethodPost, p.url.Path+action, strings.NewReader(fields.Encode()))
+	req.Header = http.Header{"Content-Type": {"application/x-www-form-urlencoded"}, "Sec-Fetch-Site": {"same-origin"}, "User": {p.user}}
+	p.handler.ServeHTTP(httptest.NewRecorder(), req)
+}
+
+func TestConfirmedFormGoesOnWithoutItsBrowserAndShowsWhatItHasDone(t *testing.T) {
+	confirmed := []string{"reason", "request 17", "for_good", "yes", "step", "2"}
+	for link, result := range map[string]string{
+		eraseLink:                             "Complete 5 records were erased",
+		eraseLink + "&scan=yes":               "Complete 5 records were erased",
+		"?page=erase-subject&name=customer-7": "Complete No record with this data subject has data any more. Earlier requests since the preview have erased this: eve: request 17 (erased 0 answers, 5 jobs",
+	} {
+		db := memory.New()
+		for range 5 {
+			recordProfile(t, db, occurrence.RecordOptions{OrderKey: "customer-7", DataSubject: "customer-7"})
+		}
+		preview := clientOf(t, db, eraser).get(link)
+		preview.submitAndLeave(confirmed...)
+		assert.Zero(t, countUnerased(t, db), link)
+		preview.handler = clientOf(t, db, eraser).handler // of another process
+		repeated := preview.submit(confirmed...)
+		assert.Equal(t, http.StatusOK, repeated.status, link)
+		assert.Contains(t, repeated.text(), result)
+	}
+
+	db := memory.New()
+	recordExports(t, db, 0, 45)
+	preview := newClient(t, db, "ann").get(waitingExports).click("Cancel all")
+	preview.submitAndLeave(confirmed...)
+	assert.Len(t, actsOf(t, db), 45)
+	assert.Contains(t, finish(preview.submit(confirmed...)).text(), "Finished Cancelled 45 Changed since the preview 0 Refused 0")
+}
+
+func TestFormsThatArriveTogetherAllShowTheResult(t *testing.T) {
+	db := memory.New()
+	for range 50 {
+		recordProfile(t, db, occurrence.RecordOptions{DataSubject: "customer-7"})
+	}
+	preview := clientOf(t, db, eraser).get("?page=erase-subject&name=customer-7")
+	var clicks sync.WaitGroup
+	for range 3 {
+		clicks.Go(func() { assert.Contains(t, preview.confirmErasure().text(), "Complete No record") })
+	}
+	clicks.Wait()
+	assert.Len(t, actsOf(t, db), 1)
+}
+
+func TestRepeatedFormErasesNothingThatCameAfterItsPreview(t *testing.T) {
+	db := memory.New()
+	recordProfile(t, db, occurrence.RecordOptions{DataSubject: "customer-7"})
+	preview := clientOf(t, db, eraser).get("?page=erase-subject&name=customer-7")
+	preview.confirmErasure()
+	recordProfile(t, db, occurrence.RecordOptions{ID: "customer-7", DataSubject: "customer-7"})
+	repeated := preview.confirmErasure()
+	assert.Contains(t, repeated.text(), "eve: request 17 (erased 0 answers, 1 job")
+	assert.NotContains(t, repeated.text(), "Nothing was erased")
+	assert.Equal(t, 1, countUnerased(t, db))
+}
+
+func TestErasureShowsWhatLiesUnderAnOwnerAndKeepsToIt(t *testing.T) {
+	db := memory.New()
+	payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1}
+	commit := durable.Commit{Owner: "customer-7", Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Append(payload)}
+	_, err := db.CommitOwner(t.Context(), commit)
+	require.NoError(t, err)
+	eve := clientOf(t, db, eraser)
+	quick, scanned := eve.get(eraseLink), eve.get(eraseLink+"&scan=yes")
+	assert.Contains(t, quick.text(), "It has 1 event and 0 outbox messages.")
+
+	commit.Inbox.ID, commit.ExpectedPosition = "2", 1
+	commit.Effects = []durable.Intent{{ID: "payout-1", Payload: payload, NotBefore: time.Now().Add(time.Hour)}}
+	_, err = db.CommitOwner(t.Context(), commit)
+	require.NoError(t, err)
+	assert.Contains(t, scanned.confirmErasure().text(), "Not complete: 1 record remains 0 records were erased")
+	again := quick.confirmErasure()
+	assert.Contains(t, again.text(), "Nothing was erased yet")
+	assert.Contains(t, again.text(), `"payout-1" (not sent yet)`)
+	assert.Contains(t, again.confirmErasure().text(), "Complete 1 record was erased")
 }

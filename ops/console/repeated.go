@@ -3,19 +3,121 @@ package console
 import (
 	"context"
 	"encoding/json"
+	"net/http"
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/digest"
+	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/ops"
 )
 
 // A double click sends a form twice, and the browser shows only the second answer. By then the first request has
 // changed the record. The console keeps nothing between requests, so it recognises the first request by its act in the
 // audit log.
+//
+// The browser also drops the first request. That must not stop what the operator has confirmed half-way, so a form is
+// carried out with a context that does not end with its request, and the same form waits until that is done.
+
+// maxFormWait is how long a request waits for an earlier one with the same form. The script waits for 30 seconds.
+const maxFormWait = 3 * maxWorkTime
+
+var errFormIsRunning = &problem{
+	status: http.StatusConflict, Icon: "alert", Title: "This is still being done",
+	Text:    "The same form was sent before, and the console goes on with it until it is done. Load this page again later.",
+	Buttons: toOverview,
+}
+
+// runningForms are the forms that a console is carrying out. The zero value is empty.
+type runningForms struct {
+	mu    sync.Mutex
+	ended map[string]chan struct{} // by the hash of a form; closed when its request has ended
+}
+
+// begin waits until no other request has the form. Call end afterwards.
+func (f *runningForms) begin(form string) (end func(), err error) {
+	tooLate, stopTimer := timer.Start(maxFormWait)
+	defer stopTimer()
+	for {
+		ended, isFirst := f.join(form)
+		if isFirst {
+			return func() {
+				f.mu.Lock()
+				defer f.mu.Unlock()
+				delete(f.ended, form)
+				close(ended)
+			}, nil
+		}
+		select {
+		case <-ended:
+		case <-tooLate:
+			return nil, errFormIsRunning
+		}
+	}
+}
+
+func (f *runningForms) join(form string) (ended chan struct{}, isFirst bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if ended := f.ended[form]; ended != nil {
+		return ended, false
+	}
+	if f.ended == nil {
+		f.ended = map[string]chan struct{}{}
+	}
+	f.ended[form] = make(chan struct{})
+	return f.ended[form], true
+}
+
+// serveForm carries out a parsed form. Each call of the store has its own timeout, so the request still ends.
+func serveForm(r *request, page func(*request) (response, error)) (response, error) {
+	end, err := r.forms.begin(digest.Of(r.operator.Name, r.URL.RawQuery, r.PostForm.Encode()))
+	if err != nil {
+		return response{}, err
+	}
+	defer end()
+	r.Request = r.WithContext(context.WithoutCancel(r.Context()))
+	return serve(r, page)
+}
+
+// hasLeft reports whether the browser has gone. Nobody will press Continue then, so work in steps goes on to its end.
+func (r *request) hasLeft() bool { return r.browser.Err() != nil }
+
+// actsSince returns the acts since a preview that isWanted accepts. It returns none for the zero time. After an error
+// of the store it returns those that it has read, because a page must still say what its own request has done.
+func (s operatorStore) actsSince(ctx context.Context, previewedAt time.Time, isWanted func(audit.Act) bool) (acts []audit.Act) {
+	if previewedAt.IsZero() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
+	for req := (audit.ListActs{Since: previewedAt, Limit: audit.MaxPageLimit}); ; {
+		page, err := s.db.ListActs(ctx, req)
+		acts = append(acts, slices.DeleteFunc(page.Acts, func(act audit.Act) bool { return !isWanted(act) })...)
+		if err != nil || page.Next == "" {
+			return acts
+		}
+		req.After = page.Next
+	}
+}
+
+// doneSince returns the records for which the operator has carried out a decision, with its reason, since a preview.
+func (s operatorStore) doneSince(ctx context.Context, d ops.Decision, previewedAt time.Time) map[countersign.Subject]bool {
+	isDone := map[countersign.Subject]bool{}
+	for _, act := range s.actsSince(ctx, previewedAt, func(act audit.Act) bool {
+		isKept := d.Action == ops.Keep && strings.HasPrefix(act.Reason, d.Reason+" - ") // a note follows the reason
+		return act.Operator == s.operator.Name && act.Action == loggedAs(d.Action, act.Subject) && (isKept || hasReason(act.Reason, d.Reason))
+	}) {
+		isDone[act.Subject] = true
+	}
+	return isDone
+}
 
 // doubleClickWithin is how old that act can be. An operator who sends the form again later, after going back, wants
 // another attempt, and must learn that there was none.
@@ -42,7 +144,7 @@ func (s operatorStore) hasJustDone(ctx context.Context, d ops.Decision, seen ops
 		return false
 	}
 	act := first[0]
-	if act.Operator != s.operator.Name || act.Action != loggedAs(d.Action, seen.Subject) || !hasReason(act, d.Reason) {
+	if act.Operator != s.operator.Name || act.Action != loggedAs(d.Action, seen.Subject) || !hasReason(act.Reason, d.Reason) {
 		return false
 	}
 	now, err := s.now(ctx)
@@ -59,9 +161,9 @@ func (s operatorStore) hasJustDone(ctx context.Context, d ops.Decision, seen ops
 	}
 }
 
-// hasReason reports whether an act has the reason that was typed. Some acts add details in parentheses.
-func hasReason(act ops.Act, reason string) bool {
-	return act.Reason == reason || strings.HasPrefix(act.Reason, reason+" (")
+// hasReason reports whether an act's reason is the one that was typed. Some acts add details in parentheses.
+func hasReason(logged, typed string) bool {
+	return logged == typed || strings.HasPrefix(logged, typed+" (")
 }
 
 func (s operatorStore) hasEvidence(ctx context.Context, delivery countersign.Subject, evidence string) bool {
