@@ -43,3 +43,16 @@ func TestRemoteJobsCarryAndInheritTheirDataSubjectAndTenant(t *testing.T) {
 		assert.Equal(t, 2, ofAcme.Found.Jobs)
 	})
 }
+
+func TestRemoteJobInheritsTheSubjectThatItsUniqueKeyNames(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		for _, key := range []string{"invoice/ada", "invoice/adam"} {
+			_, err := invoice.Record(countersign.WithDataSubject(t.Context(), "ada"), w.client, 1, &occurrence.RecordOptions{UniqueKey: key})
+			require.NoError(t, err)
+		}
+		outcome, err := ops.EraseDataSubject(t.Context(), w.db, ops.Decision{Operator: "ann", Reason: "asked"}, "ada", nil)
+		require.NoError(t, err)
+		assert.Len(t, outcome.Remains, 1)
+		assert.Zero(t, outcome.Erased)
+	})
+}

@@ -628,6 +628,7 @@ def test_the_data_subject_and_the_tenant_travel_along(server: Server, kind: str)
         server.client.record(kind + "next", 1, id="inherited")
         server.client.record(kind + "next", 1, id="shared", data_subject="")
         server.client.record(kind + "next", 1, id="unique", unique_key="index")
+        server.client.record(kind + "next", 1, id="named", unique_key="digest/customer-7")
 
     worker = Worker(server.url, token=TOKEN, tenant="eu")
     worker.job(kind)(handle)
@@ -635,12 +636,12 @@ def test_the_data_subject_and_the_tenant_travel_along(server: Server, kind: str)
     with working(worker):
         server.job(kind, "a", lambda job: job.state == "completed", "eu")
     inherited = {}
-    for _ in range(3):
+    for _ in range(4):
         claim = pb.ClaimOccurrencesRequest(scope=pb.Scope(event_store="default", namespace="default"), worker="w", triggers=[kind + "next"])
         job = server.client.store.claim_occurrences(claim).jobs[0]
         server.client.store.complete_occurrence(pb.CompleteOccurrenceRequest(lease=job.lease))
         inherited[job.idempotency_id] = (bool(job.data_subject), bool(job.tenant_hash))
-    assert inherited == {"inherited": (True, True), "shared": (False, True), "unique": (False, False)}
+    assert inherited == {"inherited": (True, True), "shared": (False, True), "unique": (False, False), "named": (True, False)}
 
 
 @pytest.mark.parametrize(("token", "message"), [("wrong", "token"), (WORK_TOKEN, "define")])

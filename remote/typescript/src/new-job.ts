@@ -1,3 +1,4 @@
+import { createHash } from "node:crypto";
 import { check, date, integer, milliseconds, name, text } from "./check.js";
 import { currentJob } from "./context.js";
 import { malformed } from "./errors.js";
@@ -19,7 +20,10 @@ export interface NewJobOptions {
   uniqueKey?: string | undefined;
   /** The job's key in a named limit per key, such as the host that it calls. */
   limitKey?: string | undefined;
-  /** Whom the job is about, for an erasure. In a handler, a job without a `uniqueKey` inherits that of its job, unless this is empty. */
+  /**
+   * Whom the job is about, for an erasure. In a handler, the job inherits that of its job, unless this is empty. A job
+   * with a `uniqueKey` inherits it only if the key names it, as `digest/customer-7` names `customer-7`.
+   */
   dataSubject?: string | undefined;
   /**
    * Ids that follow the work, such as a request id, with 256 bytes in all. One that does not fit is left out, with a
@@ -39,16 +43,43 @@ export function checkNewJob(kind: string, { delayMs, runAt }: NewJobOptions): vo
   if (delayMs && runAt) throw malformed("a job can have delayMs or runAt, but not both");
 }
 
+const labelPrefix = "countersign.label:";
+
+/** The hash in a label, which is stored format: see the Go package internal/datasubject. */
+function hashOf(...texts: string[]): string {
+  const hash = createHash("sha256");
+  for (const part of texts) {
+    const length = Buffer.alloc(4);
+    length.writeUInt32BE(Buffer.byteLength(part));
+    hash.update(length).update(part);
+  }
+  return hash.digest("hex").slice(0, 32);
+}
+
+/** What a job with a unique key inherits of its handler's label: see `Label.ForKey` in Go. */
+function labelForKey(label: string, key: string): string {
+  const subject = label.slice(labelPrefix.length).split("/")[0];
+  if (!subject) return "";
+  const parts = [...key.matchAll(/[/:]/g)].flatMap(({ index }) => [key.slice(0, index), key.slice(index + 1)]);
+  for (const part of [key, ...parts]) {
+    const named = hashOf("countersign/data-subject/v1", part.trim());
+    const inherited = hashOf("countersign/event-subject/v1", named);
+    if (subject === named || subject === inherited) return `${labelPrefix}${inherited}/`;
+  }
+  return "";
+}
+
 /** The data subject of a job that is recorded now. An empty string is none. */
 export function dataSubjectOf({ dataSubject, uniqueKey }: NewJobOptions): string {
-  const inherited = uniqueKey ? "" : currentJob.getStore()?.dataSubject;
-  return dataSubject ?? inherited ?? "";
+  const label = currentJob.getStore()?.dataSubject ?? "";
+  return dataSubject ?? (uniqueKey ? labelForKey(label, uniqueKey) : label);
 }
 
 /** The encoded metadata of a job that is recorded now. */
-export function metaOf({ meta, dataSubject, uniqueKey }: NewJobOptions): string {
+export function metaOf(options: NewJobOptions): string {
+  const { meta, dataSubject, uniqueKey } = options;
   const job = currentJob.getStore();
-  const dropsSubject = job?.dataSubject && uniqueKey && !dataSubject;
+  const dropsSubject = job?.dataSubject && uniqueKey && !dataSubject && (!dataSubjectOf(options) || job.tenantHash);
   return encodeMeta(job && !dropsSubject ? job.meta : "", meta);
 }
 

@@ -316,19 +316,20 @@ describe("a worker", { concurrency: true }, () => {
       await client.record(next, 1, { id: "inherited" });
       await client.record(next, 1, { id: "shared", dataSubject: "" });
       await client.record(next, 1, { id: "unique", uniqueKey: "index" });
+      await client.record(next, 1, { id: "named", uniqueKey: "digest/customer-7" });
       recorded.open();
     });
     await client.record(kind, 1, { tenant: "eu", dataSubject: "customer-7" });
     await recorded.opened;
     const inherited: Record<string, boolean[]> = {};
-    for (let claims = 0; claims < 3; claims++) {
+    for (let claims = 0; claims < 4; claims++) {
       const scope = { eventStore: "default", namespace: "default" };
       for (const job of (await client.store.claimOccurrences({ scope, worker: "w", triggers: [next] })).jobs) {
         await client.store.completeOccurrence({ lease: job.lease });
         inherited[job.idempotencyId] = [Boolean(job.dataSubject), Boolean(job.tenantHash)];
       }
     }
-    assert.deepEqual(inherited, { inherited: [true, true], shared: [false, true], unique: [false, false] });
+    assert.deepEqual(inherited, { inherited: [true, true], shared: [false, true], unique: [false, false], named: [true, false] });
   });
 
   it("gives the metadata to a handler, to its jobs and to its log lines", async (t) => {

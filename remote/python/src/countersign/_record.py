@@ -1,6 +1,7 @@
 """A new job with its options and what it inherits, whether it is recorded by a call or by SQL."""
 
 import base64
+import hashlib
 import secrets
 from contextvars import ContextVar
 from datetime import datetime
@@ -15,6 +16,7 @@ from ._values import Key, Seconds, count, flag, scope, seconds, text, to_json
 from .v1 import store_pb as pb
 
 FLOW_PREFIX = "countersign.flow:"
+_LABEL_PREFIX = "countersign.label:"
 
 _current_job: ContextVar[pb.Claimed | None] = ContextVar("countersign.job", default=None)
 _propagator = TraceContextTextMapPropagator()
@@ -48,7 +50,10 @@ class JobOptions(TypedDict, total=False):
     limit_key: Key
     """The job's key in a limit per key."""
     data_subject: Key
-    """Whom the job is about, for an erasure. In a handler, a job without a unique key inherits that of its job, unless this is empty."""
+    """Whom the job is about, for an erasure. In a handler, the job inherits that of its job, unless this is empty.
+
+    A job with a `unique_key` inherits it only if the key names it, as "digest/customer-7" names "customer-7".
+    """
     meta: Meta | None
     """Ids that follow the work, such as a request id, with 256 bytes in all. One that does not fit is left out, with a warning.
 
@@ -83,6 +88,26 @@ class NewJob:
         self.options = options
 
 
+def _hash(*texts: str) -> str:
+    """Is the hash in a label, which is stored format: see the Go package internal/datasubject."""
+    encoded = [part.encode(errors="replace") for part in texts]
+    return hashlib.sha256(b"".join(len(part).to_bytes(4) + part for part in encoded)).hexdigest()[:32]
+
+
+def _label_for_key(label: str, key: str) -> str:
+    """Returns what a job with a unique key inherits of its handler's label: see `Label.ForKey` in Go."""
+    subject = label.removeprefix(_LABEL_PREFIX).partition("/")[0]
+    if not subject:
+        return ""
+    parts = [part for at, char in enumerate(key) if char in "/:" for part in (key[:at], key[at + 1 :])]
+    for name in (key, *parts):
+        named = _hash("countersign/data-subject/v1", name.strip())
+        inherited = _hash("countersign/event-subject/v1", named)
+        if subject in (named, inherited):
+            return f"{_LABEL_PREFIX}{inherited}/"
+    return ""
+
+
 def new_record(kind: str, payload: object, options: JobOptions, known: frozenset[str]) -> pb.RecordOccurrenceRequest:
     if unknown := options.keys() - known:
         raise TypeError(f"unknown option {min(unknown)!r}: the options are {', '.join(sorted(known))}")
@@ -93,9 +118,10 @@ def new_record(kind: str, payload: object, options: JobOptions, known: frozenset
     job = _current_job.get()
     unique_key = text("unique_key", options.get("unique_key"))
     data_subject = options.get("data_subject")
-    if data_subject is None and job and not unique_key:
-        data_subject = job.data_subject
-    drops_subject = job and job.data_subject and unique_key and not text("data_subject", data_subject)
+    has_own_subject = bool(text("data_subject", data_subject))
+    if data_subject is None and job:
+        data_subject = _label_for_key(job.data_subject, unique_key) if unique_key else job.data_subject
+    drops_subject = job and job.data_subject and unique_key and not has_own_subject and (not data_subject or job.tenant_hash)
     return pb.RecordOccurrenceRequest(
         trigger=text("kind", kind),
         payload=to_json(payload),
