@@ -6,12 +6,15 @@ import (
 	"math"
 	"net"
 	"runtime"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/store"
@@ -192,4 +195,40 @@ func (p *process) inOneBatch(t *testing.T, n int, request func(ctx context.Conte
 	p.nextTrip.Store(&queueOthers)
 	require.NoError(t, request(t.Context(), 0))
 	<-hasQueued
+}
+
+// The labels of an owner are read with its lock, and written with its events.
+func TestSubjectAndTenantCostACommandNoRoundTrip(t *testing.T) {
+	onBothServers(t, func(t *testing.T, newDeployment func(*testing.T) deployment) {
+		d := newDeployment(t)
+		db := d.Open()
+		plain := durable.Machine[int, int, int]{
+			Version: 1,
+			Apply:   func(sum, n int) int { return sum + n },
+			Decide:  func(_, n int) (durable.Decision[int], error) { return durable.Decision[int]{Events: []int{n}}, nil },
+		}
+		declared := plain
+		declared.DataSubject, declared.PerTenant = func(string, int) string { return "ada" }, true
+		labelled := countersign.WithDataSubject(countersign.WithTenant(t.Context(), countersign.Namespace{EventStore: "default", Name: "alp"}), "ada")
+		commands := 0
+		tripsOf := func(ctx context.Context, m durable.Machine[int, int, int], isFirst bool) int {
+			host := durable.NewHost(db, m, &durable.HostOptions{Create: true})
+			owner := "of-" + strconv.Itoa(commands)
+			return fewestTrips(6, 0, func() int {
+				commands++
+				if isFirst {
+					owner = "first-" + strconv.Itoa(commands)
+				}
+				return db.tripsOf(func() {
+					_, err := host.Handle(ctx, durable.Grant{Owner: owner}, durable.Inbox{ID: strconv.Itoa(commands)}, 1)
+					require.NoError(t, err)
+				})
+			})
+		}
+		for _, isFirst := range []bool{true, false} {
+			without, created, own := tripsOf(t.Context(), plain, isFirst), tripsOf(labelled, plain, isFirst), tripsOf(labelled, declared, isFirst)
+			t.Logf("first command: %t; %d round trips without a label, %d with one in the context, %d with a declared one", isFirst, without, created, own)
+			assert.LessOrEqual(t, max(created, own), without)
+		}
+	})
 }
