@@ -3,6 +3,9 @@ package ack_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -266,5 +269,89 @@ func TestGateReplaysWhatItDidNotAdmitAtFirst(t *testing.T) {
 		s.mark("newer", "a")
 		assert.Len(s, s.takeRuns(), 3)
 		s.assertNoProblem()
+	})
+}
+
+// changesOf returns messages of one order key, whose keys are not in the order of the alphabet.
+func changesOf(orderKey string, n int, publishedAt time.Time) (messages []ack.Message, keys []string) {
+	for i := range n {
+		m := datedOrder(fmt.Sprint(i * 7919 % 1000))
+		m.OrderKey, m.PublishedAt = orderKey, publishedAt
+		messages, keys = append(messages, m), append(keys, m.Key)
+	}
+	return messages, keys
+}
+
+func (s *replayShop) takeKeys() (keys []string) {
+	for _, m := range s.takeRuns() {
+		keys = append(keys, m.Key)
+	}
+	return keys
+}
+
+func TestRunningConsumersReplayAnOrderKeyOldestFirst(t *testing.T) {
+	for name, c := range map[string]struct {
+		isGate, hasTimes bool
+		orderKey         string
+		letters          int
+	}{
+		"equal times": {hasTimes: true, orderKey: "ann", letters: 250},
+		"no times":    {orderKey: "ann", letters: 12},
+		"binary key":  {orderKey: "\xff\x00", letters: 12},
+		"long key":    {orderKey: strings.Repeat("k", 2000), letters: 12},
+		"gate":        {isGate: true, hasTimes: true, orderKey: "ann", letters: 12},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inReplayShop(t, func(s *replayShop) {
+				var publishedAt time.Time
+				if c.hasTimes {
+					publishedAt = time.Now()
+				}
+				messages, keys := changesOf(c.orderKey, c.letters, publishedAt)
+				start := func(isFixed bool) (stop func()) {
+					switch {
+					case c.isGate && isFixed:
+						return s.startGate(gateOfOrders(), idleSource(), nil)
+					case c.isGate:
+						return s.startGate(gateOfOrders(), idleSource(), errBankClosed)
+					case isFixed:
+						return s.start(idleSource(), succeeds)
+					}
+					return s.start(idleSource(), hasBug)
+				}
+				if c.isGate {
+					s.deliverToGate(gateOfOrders(), errBankClosed, messages...)
+				} else {
+					s.deliver(hasBug, messages...)
+				}
+				stop := start(false)
+				s.mark(keys[0]) // it fails again, and keeps its place
+				stop()
+				s.takeRuns()
+
+				for range 3 {
+					start(true)
+				}
+				var items []ops.Item
+				for _, key := range slices.Backward(keys) {
+					story, err := ops.Show(s.Context(), s.db, subjectOfLetter(key), ops.ShowOptions{})
+					require.NoError(s, err)
+					items = append(items, story.Items[0])
+				}
+				_, err := ops.DoAll(s.Context(), s.db, ops.Decision{Action: ops.Replay, Operator: "ann", Reason: "fixed"}, items, nil)
+				require.NoError(s, err)
+				assert.Equal(s, keys, s.takeKeys())
+			})
+		})
+	}
+}
+
+func TestReplayInDoubtBlocksNoLaterLetter(t *testing.T) {
+	inReplayShop(t, func(s *replayShop) {
+		messages, keys := changesOf("ann", 4, time.Now())
+		s.deliverToGate(gateOfOrders(), errBankClosed, messages...)
+		s.mark(keys[2], keys[0], keys[3], keys[1])
+		s.startGate(gateOfOrders(), idleSource(), errors.New("timeout"))
+		assert.Equal(s, keys, s.takeKeys())
 	})
 }

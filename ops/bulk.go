@@ -34,7 +34,8 @@ type Outcome struct {
 // fail again. Only [Retry] reaches further, to the held flows that a flow waits for: see [Do].
 //
 // DoAll keeps the order of the items, and [List] has failed records in the order of their failures. To retry the
-// records of one key in that key's order, sort them first: see [Item].OrderKey.
+// records of one key in that key's order, sort them first: see [Item].OrderKey. Only [Replay] has an order of its
+// own, and takes the oldest dead letter first.
 //
 // A record that was retrying has not changed just because it has failed again: see [Decision].Seen. If its next attempt is due or under
 // way, [Run] is refused with that reason.

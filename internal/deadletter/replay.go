@@ -54,7 +54,8 @@ type Replays interface {
 	ListenForMarks(handler string) (woken <-chan struct{}, leave func())
 
 	// TakeMark leases a mark of a handler to a consumer, which must hold no other one. So the request can be repeated after any error.
-	// It ends the marks that it comes across and that can't be replayed any more.
+	// It ends the marks that it comes across and that can't be replayed any more. The marks of one order key are leased
+	// one at a time, in the order of their [Position]: see [Worklist].
 	TakeMark(ctx context.Context, t Taker) (r Review, found bool, err error)
 
 	// RenewMark begins the lease of a mark anew. Like the next two, it does nothing if the mark has another taker by now.
@@ -72,6 +73,8 @@ type Taker struct {
 	Handler string // or the scope of a gate
 	ID      string
 	IsGate  bool // a gate and a handler of ack.Once can have one name, and leave each other's letters alone
+
+	Worklist *Worklist // pass the same one with each request; nil reads all marks each time
 }
 
 // A Mark asks the consumer of a letter to handle it again. Its JSON is stored format. It has names only, so it needs no
@@ -105,6 +108,7 @@ type Review struct {
 	HandledAt time.Time // zero unless the message was handled after all
 	Obstacle  Obstacle  // to marking it
 	Mark      Mark      // zero unless it is marked
+	Position  Position
 
 	IsOfGate  bool // as far as that is known: see [Origin.Consumer]
 	CanReopen bool // its gate has given the message up, and a replay reopens the record

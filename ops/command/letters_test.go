@@ -3,6 +3,7 @@ package command_test
 import (
 	"context"
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
@@ -141,4 +142,17 @@ func TestShowAsksForANewKeyIfAnotherMessageHasTakenThatOfALetter(t *testing.T) {
 	shown := s.run(0, "show delivery/orders:1")
 	assert.Contains(t, shown, "send it under a new key")
 	assert.NotContains(t, shown, "fix the cause and send it again")
+}
+
+func TestNamedLettersAreRequestedOldestFirst(t *testing.T) {
+	clock := &stillClock{time.Now()}
+	s, db := newServerAt(t, clock)
+	for n, id := range []string{"c", "a", "b"} {
+		origin := deadletter.Origin{Key: "orders:" + id, MessageID: id, Handler: "orders", Delivery: "d", OrderKey: "ann"}
+		origin.PublishedAt = time.Now().Add(time.Duration(n-10) * time.Minute)
+		_, err := port.Of(db).Letters().KeepLetter(t.Context(), deadletter.Letter{Origin: origin})
+		require.NoError(t, err)
+	}
+	out := s.run(0, "replay -reason fixed delivery/orders:a delivery/orders:b delivery/orders:c")
+	assert.Regexp(t, "orders:c .*orders:a .*orders:b ", strings.ReplaceAll(out, "\n", " "))
 }

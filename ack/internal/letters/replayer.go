@@ -24,7 +24,8 @@ import (
 //     meanwhile, the answer or the record of the message lets only one of the two have an effect.
 //  3. The mark is deleted, and the result is noted. After a crash before that, the next take finds the answer.
 //
-// It handles one letter at a time, so that a crash counts against no other one.
+// It handles one letter at a time, so that a crash counts against no other one. All consumers together handle one
+// letter of an order key at a time, the oldest first.
 type Replayer struct {
 	Store   Store
 	Handler string // or the scope of a gate
@@ -38,13 +39,13 @@ type Replayer struct {
 	// Handle tries a letter once. After an error the result is open, and the letter is tried again.
 	Handle func(ctx context.Context, r deadletter.Review, c deadletter.Content) (deadletter.Result, error)
 
-	taker   string
+	taker   deadletter.Taker
 	reached deadletter.Store // only for listening; nil before the first request
 }
 
 // Run replays letters until ctx ends. handling is the context of a letter that has been taken.
 func (r *Replayer) Run(ctx, handling context.Context) {
-	r.taker = rand.Text()
+	r.taker = deadletter.Taker{Handler: r.Handler, ID: rand.Text(), IsGate: r.IsGate, Worklist: &deadletter.Worklist{}}
 	if r.BeginsLate && runner.Sleep(ctx, deadletter.MarkPoll) != nil {
 		return
 	}
@@ -73,7 +74,7 @@ func (r *Replayer) replayOrWait(ctx, handling context.Context) error {
 	var taken deadletter.Review
 	var found bool
 	err := r.Store(ctx, func(ctx context.Context, s deadletter.Store) (err error) {
-		taken, found, err = s.TakeMark(ctx, deadletter.Taker{Handler: r.Handler, ID: r.taker, IsGate: r.IsGate})
+		taken, found, err = s.TakeMark(ctx, r.taker)
 		return err
 	})
 	switch {

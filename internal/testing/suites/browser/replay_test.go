@@ -80,7 +80,7 @@ func deadLettersAreReplayed(t *testing.T, ann *shift) {
 	ann.open(console)
 	ann.sees("no such column")
 	ann.follow("Replay all")
-	ann.sees("returns:return-0", "in no order")
+	ann.sees("returns:return-0", "oldest first")
 	ann.confirmAll("Replay")
 	ann.sees("Replay requested 3")
 

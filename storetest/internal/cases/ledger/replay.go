@@ -107,6 +107,60 @@ func replayLetters(l letterTest) {
 	}
 }
 
+func replayInOrder(l letterTest) {
+	ctx := l.Context()
+	sent := time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
+	keep := func(id, orderKey string, publishedAt time.Time) {
+		l.Helper()
+		l.db.Clock.Pass(time.Second)
+		l.refuse("orders", id, 0)
+		origin := deadletter.Origin{
+			Key: "orders:" + id, MessageID: id, Delivery: "d", Handler: "orders", OrderKey: orderKey, PublishedAt: publishedAt,
+		}
+		_, err := l.consumer.KeepLetter(ctx, deadletter.Letter{Origin: origin})
+		l.must("keep a dead letter", err)
+	}
+	keep("a", "ann", sent.Add(time.Second))
+	keep("c", "ann", sent)
+	keep("b", "ann", sent)
+	keep("z", "bob", sent.Add(time.Hour))
+	first := deadletter.Taker{Handler: "orders", ID: "first", Worklist: &deadletter.Worklist{}}
+	second := deadletter.Taker{Handler: "orders", ID: "second", Worklist: &deadletter.Worklist{}}
+	take := func(taker deadletter.Taker, want string) deadletter.Mark {
+		l.Helper()
+		taken, _, err := l.consumer.TakeMark(ctx, taker)
+		if err != nil || taken.MessageID != want {
+			l.Fatalf("the %s consumer: want the letter %q, got %q, %v", taker.ID, want, taken.MessageID, err)
+		}
+		return taken.Mark
+	}
+	fail := func(m deadletter.Mark) {
+		l.Helper()
+		l.db.Clock.Pass(time.Second)
+		l.must("EndMark", l.consumer.EndMark(ctx, m, deadletter.Result{Failure: "no"}))
+	}
+	l.must("Replay", l.decide(ops.Replay, "c"))
+	fail(take(first, "c")) // that does not make it younger than b
+
+	l.must("Replay", l.decide(ops.Replay, "a"))
+	running := take(first, "a")
+	for _, id := range []string{"b", "z", "c"} {
+		l.must("Replay", l.decide(ops.Replay, id))
+	}
+	fail(take(second, "z"))
+	take(second, "") // the older letters wait for the one that runs
+	l.must("ReleaseMark", l.consumer.ReleaseMark(ctx, running))
+	l.db.Clock.Pass(deadletter.MarkPoll + time.Second)
+
+	running = take(second, "c")
+	take(second, "c") // a request can be repeated
+	take(first, "")
+	fail(running)
+	fail(take(first, "b"))
+	fail(take(second, "a"))
+	take(first, "")
+}
+
 func replayAtGate(l letterTest) {
 	ctx := l.Context()
 	admit := func(id string, steps ...ack.Step) {
