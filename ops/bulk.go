@@ -38,7 +38,7 @@ type Outcome struct {
 // own, and takes the oldest dead letter first.
 //
 // A record that was retrying has not changed just because it has failed again: see [Decision].Seen. If its next attempt is due or under
-// way, [Run] is refused with that reason.
+// way, [Run] is refused with that reason. [Skip] takes only parked outbox messages: use [Do] for one that is retrying.
 //
 // progress is called after each record, and can be nil. It must not change the slices of its argument.
 //

@@ -108,14 +108,14 @@ func TestSendNowChangesNothingOnceTheDelayIsOver(t *testing.T) {
 		sendMessages(t, db, "stock", "a", 1)
 		subject := failFirstMessage(t, db, false)
 		seen := show(t, db, subject).Items[0]
-		assert.Equal(t, []ops.Action{ops.Run}, seen.Actions)
+		assert.Equal(t, []ops.Action{ops.Run, ops.Skip}, seen.Actions)
 		assert.Equal(t, "retrying", seen.Wait)
 		time.Sleep(time.Hour)
 
 		d := ops.Decision{Action: ops.Run, Subject: subject, Operator: "ann", Reason: "it is back"}
 		item, err := ops.Do(t.Context(), db, d)
 		require.NoError(t, err)
-		assert.Empty(t, item.Actions)
+		assert.Equal(t, []ops.Action{ops.Skip}, item.Actions)
 		d.Seen = seen.Seen
 		_, err = ops.Do(t.Context(), db, d)
 		require.NoError(t, err)
@@ -174,7 +174,7 @@ func TestWrapperSeesSendNow(t *testing.T) {
 			subject := failFirstMessage(t, db, false)
 			_, err := ops.Do(t.Context(), c.wrap(db), ops.Decision{Action: ops.Run, Subject: subject, Operator: "ann", Reason: "it is back"})
 			require.ErrorIs(t, err, c.want)
-			isDelayed := len(show(t, db, subject).Items[0].Actions) > 0
+			isDelayed := slices.Contains(show(t, db, subject).Items[0].Actions, ops.Run)
 			assert.Equal(t, c.want != nil, isDelayed)
 		})
 	}

@@ -63,7 +63,7 @@ type Operations interface {
 	RetryParked(ctx context.Context, req ResolveParked) (Settled, error)
 
 	// SkipParked gives up a parked effect: it gets a receipt with the outcome rejected, and is never
-	// published again. If it is not parked, the error is a [*NotParkedError].
+	// published again. If it is not parked, the error is a [*NotParkedError], but see [ResolveParked].OrRetrying.
 	SkipParked(ctx context.Context, req ResolveParked) (Settled, error)
 }
 
@@ -405,6 +405,10 @@ type ResolveParked struct {
 	EffectID string
 	Operator string // who decides; the caller must have authenticated them
 	Reason   string // at most MaxErrorBytes
+
+	// OrRetrying lets SkipParked also take an effect that has failed and waits for its next attempt, unless a relay is
+	// publishing it. The owner's next effect is then due at once. A failed attempt can have reached the receiver.
+	OrRetrying bool
 }
 
 // Check returns the first error in the request: a [*countersign.MalformedError] or a

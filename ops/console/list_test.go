@@ -273,3 +273,18 @@ func TestOutboxMessagesAreSentNow(t *testing.T) {
 	requireInOrder(t, list.text(), "Send all now", "Send these 2 now", "outbox message", "connection refused", "Retrying", "Send now", "Send selected now")
 	assert.Contains(t, finish(list.click("Send these 2 now").submit("reason", "it is back")).text(), "Made due 2")
 }
+
+func TestRetryingOutboxMessageIsSkippedOnlyByItself(t *testing.T) {
+	s := newJobShop(t)
+	require.NoError(t, relay.Send(t.Context(), s.db, relay.Message{Kind: "stock", Key: "a"}))
+	claimed, err := s.db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r"})
+	require.NoError(t, err)
+	failure := relay.SettleEffects{Lease: claimed[0].Lease, Failed: claimed[0].Publications[0].Effect.ID, Error: "no such host"}
+	_, err = s.db.SettleEffects(t.Context(), failure)
+	require.NoError(t, err)
+
+	list := s.ann.get("?page=list&kind=effect&state=retrying")
+	assert.NotContains(t, list.text(), "Skip all")
+	assert.NotContains(t, s.ann.get("?page=bulk&kind=effect&state=retrying&action=skip").main(), "<form")
+	assert.Contains(t, list.click("Skip").submit("reason", "it is gone").text(), "Skipped by ann: it is gone")
+}

@@ -30,6 +30,8 @@ func OutboxOutage(t *testing.T, open func(t *testing.T) (operator, relays store.
 		{"send now publishes the backlog in order", sendNowPublishesInOrder},
 		{"send now keeps attempts and leases", sendNowKeepsAttemptsAndLeases},
 		{"send now refuses what has no delay", sendNowRefusesOthers},
+		{"skip takes a message that waits for a retry", skipTakesRetryingMessage},
+		{"skip lets an owner be erased", skipLetsOwnerBeErased},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			o := &outage{T: t}
@@ -157,7 +159,7 @@ func sendNowKeepsAttemptsAndLeases(o *outage) {
 	o.send("stock", "a", 2)
 	o.fail(o.claim())
 	seen := o.retrying()[0]
-	require.Equal(o, []ops.Action{ops.Run}, seen.Actions)
+	require.Equal(o, []ops.Action{ops.Run, ops.Skip}, seen.Actions)
 	d := sendNow(seen.Subject)
 	d.Seen = seen.Seen
 
@@ -227,4 +229,75 @@ func sendNowRefusesOthers(o *outage) {
 	for _, i := range pending.Items {
 		assert.Equal(o, i.Subject == messageSubject("b", "b-0"), len(i.Actions) > 0, i.Subject)
 	}
+}
+
+func skip(subject countersign.Subject) ops.Decision {
+	return ops.Decision{Action: ops.Skip, Subject: subject, Operator: "ann", Reason: "the endpoint is gone"}
+}
+
+func skipTakesRetryingMessage(o *outage) {
+	ctx := o.Context()
+	o.send("stock", "a", 2)
+	o.fail(o.claim())
+	seen := o.retrying()[0]
+
+	_, err := o.db.SkipParked(ctx, relay.ResolveParked{Owner: relay.OwnerOfKey("a"), EffectID: "a-0", Operator: "ann"})
+	assert.ErrorAs(o, err, new(*relay.NotParkedError))
+	outcome, err := ops.DoAll(ctx, o.db, skip(""), []ops.Item{seen}, nil)
+	require.NoError(o, err)
+	require.Len(o, outcome.Refused, 1)
+	assert.Contains(o, outcome.Refused[0].Error, "only parked messages")
+	_, err = ops.Do(ctx, o.db, skip(messageSubject("a", "a-1")))
+	assert.ErrorContains(o, err, "it has not failed yet")
+	d := skip(seen.Subject)
+	d.Seen, d.DryRun = seen.Seen, true
+	_, err = ops.Do(ctx, o.db, d)
+	require.NoError(o, err)
+	assert.Equal(o, []ops.Item{seen}, o.retrying())
+	assert.Empty(o, o.acts())
+
+	d.DryRun = false
+	after, err := ops.Do(ctx, o.db, d)
+	require.NoError(o, err)
+	assert.Equal(o, string(durable.Rejected), after.State)
+	acts := o.acts()
+	require.Len(o, acts, 1)
+	assert.Equal(o, audit.Act{At: acts[0].At, Operator: "ann", Reason: d.Reason, Action: "skip", Subject: seen.Subject}, acts[0])
+	claimed := o.claim()
+	next := claimed[0].Publications[0]
+	assert.Equal(o, "a-1", next.Effect.ID, "it inherits no delay")
+	assert.Equal(o, 1, next.Attempt)
+
+	o.fail(claimed)
+	_, err = ops.Do(ctx, o.db, sendNow(messageSubject("a", "a-1")))
+	require.NoError(o, err)
+	o.claim()
+	_, err = ops.Do(ctx, o.db, skip(messageSubject("a", "a-1")))
+	assert.ErrorIs(o, err, countersign.ErrRefused)
+	assert.ErrorContains(o, err, "a relay is sending it")
+}
+
+func skipLetsOwnerBeErased(o *outage) {
+	ctx := o.Context()
+	payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1}
+	_, err := o.db.CommitOwner(ctx, durable.Commit{
+		Owner: "booking", Create: true, Inbox: durable.Inbox{ID: "m"}, State: durable.Append(payload),
+		Effects: []durable.Intent{{ID: "hook", Kind: "webhook", Payload: payload}},
+	})
+	require.NoError(o, err)
+	o.fail(o.claim())
+	erasure := durable.EndOwner{Owner: "booking", Operator: "ann", Reason: "the guest has asked"}
+	_, err = o.db.EraseOwner(ctx, erasure)
+	require.ErrorContains(o, err, "skip the effect")
+
+	_, err = ops.Do(ctx, o.db, sendNow("effect/booking/hook")) // it is due now, and no relay runs
+	require.NoError(o, err)
+	_, err = ops.Do(ctx, o.db, skip("effect/booking/hook"))
+	require.NoError(o, err)
+	assert.Empty(o, o.retrying())
+	backlogs, err := o.db.ReadBacklog(ctx)
+	require.NoError(o, err)
+	assert.Empty(o, backlogs)
+	_, err = o.db.EraseOwner(ctx, erasure)
+	assert.NoError(o, err)
 }

@@ -4,6 +4,7 @@ package actionrule
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobwait"
@@ -62,3 +63,13 @@ func NewTenantsNote(a model.Action, kinds int) string {
 func NeedsStateFilter(i model.Item, a model.Action) bool {
 	return (i.Flow != "" || i.Wait == string(jobwait.InDoubt)) && i.State != string(jobwait.Held) && a != model.Dismiss
 }
+
+// MustBeNamed reports whether an item offers an action only to an operator who has chosen that very record. Skipping
+// all outbox messages takes the parked ones, because those that wait for a retry usually arrive after the outage.
+func MustBeNamed(i model.Item, a model.Action) bool {
+	isEffect := strings.HasPrefix(string(i.Subject), countersign.EffectSubject+"/")
+	return a == model.Skip && isEffect && i.State == "pending" && slices.Contains(i.Actions, a)
+}
+
+// MustBeNamedNote says why a bulk action has left such an item out.
+const MustBeNamedNote = "It waits for a retry, and skipping many takes only parked messages. To give it up, skip it by its name."
