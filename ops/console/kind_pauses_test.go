@@ -33,3 +33,19 @@ func TestKindThatIsPausedInOneTenantCanBePausedInAll(t *testing.T) {
 	assert.Contains(t, overview.click("Resume all").submit("reason", "back").text(), "Resumed 4")
 	assert.NotRegexp(t, "Paused|paused for", s.ann.get("?page=overview").text())
 }
+
+func TestPauseAndResumeOfAllTakeTheKindsOfFlows(t *testing.T) {
+	s := newJobShop(t)
+	for _, tenant := range []string{"acme", "bolt"} {
+		_, err := s.freePeriod.Start(t.Context(), s.db, 1, &occurrence.RecordOptions{Scope: queueOf(tenant)})
+		require.NoError(t, err)
+	}
+	const kinds = "?page=list&kind=trigger&state="
+	assert.Contains(t, s.ann.get(kinds).click("Pause all").submit("reason", "outage").text(), "Paused 2")
+	assert.Contains(t, s.ann.get(kinds).click("Resume all").submit("reason", "back").text(), "Resumed 2")
+
+	preview := s.ann.get("?page=overview").click("Pause")
+	assert.NotContains(t, preview.text(), "Only new tenants")
+	assert.Contains(t, preview.submit("reason", "outage").text(), "Paused 2")
+	assert.Contains(t, s.ann.get("?page=overview").click("Resume").submit("reason", "back").text(), "Resumed 2")
+}

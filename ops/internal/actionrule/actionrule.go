@@ -60,8 +60,10 @@ func NewTenantsNote(a model.Action, kinds int) string {
 
 // NeedsStateFilter reports whether a bulk action takes an item only if its filter names a state. A flow that needs attention without
 // being held may be running well, and one cancellation frees a whole deadlock. A job in doubt needs a decision about its call first.
+// The kind of a flow is taken like any other job kind.
 func NeedsStateFilter(i model.Item, a model.Action) bool {
-	return (i.Flow != "" || i.Wait == string(jobwait.InDoubt)) && i.State != string(jobwait.Held) && a != model.Dismiss
+	isJob := strings.HasPrefix(string(i.Subject), countersign.JobSubject+"/")
+	return isJob && (i.Flow != "" || i.Wait == string(jobwait.InDoubt)) && i.State != string(jobwait.Held) && a != model.Dismiss
 }
 
 // MustBeNamed reports whether an item offers an action only to an operator who has chosen that very record. Skipping
