@@ -251,3 +251,33 @@ func TestSendNowTakesAMessageThatHasFailedAgain(t *testing.T) {
 		assert.Equal(t, ops.Outcome{Total: 1, Changed: subjects(preview)}, outcome, "it is parked")
 	})
 }
+
+func TestTimelineHasOneBatchInTheOrderOfItsKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		ids := []string{"paid", "shipped", "delivered"}
+		var messages []relay.Message
+		var results []relay.Result
+		for _, id := range ids {
+			messages = append(messages, relay.Message{Kind: "order", Key: "42", ID: id})
+			results = append(results, relay.Result{EffectID: id, Outcome: durable.Applied})
+		}
+		require.NoError(t, relay.Send(t.Context(), db, messages...))
+		time.Sleep(time.Minute)
+		claimed, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r"})
+		require.NoError(t, err)
+		_, err = db.SettleEffects(t.Context(), relay.SettleEffects{Lease: claimed[0].Lease, Results: results})
+		require.NoError(t, err)
+
+		found, err := ops.Locate(t.Context(), db, "42", ops.LocateOptions{})
+		require.NoError(t, err)
+		for _, story := range []ops.Story{found.Stories[0], show(t, db, countersign.NewSubject(countersign.OwnerSubject, claimed[0].Owner))} {
+			told := map[string][]string{}
+			for _, e := range story.Entries {
+				_, names, _ := e.Subject.Parse()
+				told[e.What] = append(told[e.What], names[len(names)-1])
+			}
+			assert.Equal(t, map[string][]string{"requested": ids, "applied": ids}, told)
+		}
+	})
+}
