@@ -157,6 +157,51 @@ func TestRenamedFieldOfAStoredEventIsLogged(t *testing.T) {
 	checkRenameIsLogged(t, "default codec in a list", moved, 1, "%s")
 }
 
+func TestEventWithARespelledFieldIsRefused(t *testing.T) {
+	type (
+		line struct {
+			UnitCents int `json:"unit-cents"`
+		}
+		tagged struct {
+			Card        struct{ Number string }
+			AmountCents int  `json:"amount_cents"`
+			TipCents    *int `json:"tip_cents,omitempty"`
+			Lines       map[string][]line
+			DueDay      int
+			Old         int `json:"TaxCents,omitzero"`
+			New         int `json:"tax_cents,omitzero"`
+		}
+	)
+	captureWarnings(t)
+	named := recorder[any](durable.Types(2, map[string]any{"paid": tagged{}}))
+	for data, wantField := range map[string]string{
+		`{"AmountCents":5}`:                   "AmountCents",
+		`{"due_day":5}`:                       "due_day",
+		`{"TipCents":0}`:                      "TipCents",
+		`{"Lines":{"a":[{"UnitCents":5}]}}`:   "Lines.*.UnitCents",
+		`{"Card":{"No":"1"},"AmountCents":5}`: "AmountCents",
+		`{"AmountCents":0,"TipCents":null}`:   "",
+		`{"AmountCents":5,"amount_cents":5}`:  "",
+		`{"AMOUNT_CENTS":5,"Fax":"1"}`:        "",
+		`{"TaxCents":5,"Fax":"1"}`:            "",
+		`{"tax_cents":5,"Fax":"1"}`:           "",
+	} {
+		record := func(codec uint32, format string) durable.Record {
+			return durable.Record{Payload: durable.Payload{SchemaVersion: 1, CodecVersion: codec, Bytes: fmt.Appendf(nil, format, data)}}
+		}
+		_, plainErr := recorder[tagged]().Decode("o", record(1, "%s"))
+		_, namedErr := named.Decode("o", record(2, `{"type":"paid","data":%s}`))
+		for _, err := range []error{plainErr, namedErr} {
+			if wantField == "" {
+				assert.NoError(t, err, data)
+				continue
+			}
+			assert.ErrorAs(t, err, new(*durable.DecodeError), data)
+			assert.ErrorContains(t, err, fmt.Sprintf("the stored field %q", wantField))
+		}
+	}
+}
+
 func TestTypesReadsEverySpellingOfItsEnvelope(t *testing.T) {
 	for _, text := range []string{
 		`{"type":"paid","data": {"Cents":5} }`,
