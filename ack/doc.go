@@ -49,9 +49,16 @@
 //
 // SQS and Pub/Sub give a message a new id when it is sent back. So if the broker's id is the key, and the message may
 // have had its effect, a gate makes the copy itself, and puts the old key into the attribute Countersign-Id. If that
-// fails, your database keeps the letter. In these cases there is no such copy, and a redrive can repeat the effect:
+// fails, your database keeps the letter.
 //
-//   - The process crashes, and the broker's policy takes the message before another delivery.
+// A crash in the last delivery would leave no such copy. So if the effect is external and the source has no option Key,
+// a gate makes no call and no look-up in that delivery. It makes the copy at once, unless the outcome is known.
+//
+// In these cases there is no copy, and a redrive can repeat the effect:
+//
+//   - The process crashes in the only delivery that the policy allows, or Pub/Sub's policy takes the message early.
+//   - The process crashes in the last delivery before it has made the copy, for example while the database is away.
+//   - The process crashes in the last delivery, and your Key returns the broker's id, or the effect is not external.
 //   - Your own code wraps the source's deliveries in another type.
 //   - The gate lacks sqs:GetQueueAttributes, or it may not send to the destination and you have set DropRejected.
 //

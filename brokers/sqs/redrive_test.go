@@ -36,7 +36,7 @@ func (q *queue) redrive(to *queue) (isCopy bool) {
 
 var keyFromBody = sqs.SourceOptions{Key: func(msg types.Message) string { return *msg.Body }}
 
-// A gate is deployed anew during the last delivery of a message.
+// A gate is deployed anew during the only delivery of a message.
 func TestWhoMakesTheDeadLetterOfAGate(t *testing.T) {
 	failSends := func(times int) func(s server) {
 		return func(s server) {
@@ -63,7 +63,7 @@ func TestWhoMakesTheDeadLetterOfAGate(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			onModel(t, func(s server) {
-				orders, dead := s.newOrders(3)
+				orders, dead := s.newOrders(1)
 				shop := pulltest.NewShop(s)
 				shop.IsBankAway.Store(c.isDenied)
 				shop.IsBankSilent.Store(true)
@@ -84,6 +84,48 @@ func TestWhoMakesTheDeadLetterOfAGate(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The gate keeps running, so it must make the letter without a stop. A crash would leave that to SQS.
+func TestGateWithoutAKeyMakesNoCallInTheLastDelivery(t *testing.T) {
+	for _, isInDoubt := range []bool{false, true} {
+		onModel(t, func(s server) {
+			orders, dead := s.newOrders(2)
+			shop := pulltest.NewShop(s)
+			shop.IsBankAway.Store(!isInDoubt)
+			shop.IsBankSilent.Store(true)
+			shop.StartGate(orders.source(sqs.SourceOptions{}))
+			time.Sleep(100 * time.Millisecond) // for the first delivery
+			shop.IsBankAway.Store(false)
+			charges := shop.Charges()
+			time.Sleep(time.Minute)
+			assert.Equal(s, charges, shop.Charges())
+			assert.Zero(s, orders.size())
+
+			shop.IsBankSilent.Store(false)
+			assert.True(s, dead.redrive(orders))
+			orders.awaitSize(0)
+			assert.Equal(s, 1, shop.Charges())
+			assert.Zero(s, dead.size())
+		})
+	}
+}
+
+func TestGateWithoutAKeyAcknowledgesALastDeliveryThatIsHandled(t *testing.T) {
+	onModel(t, func(s server) {
+		orders, dead := s.newOrders(2)
+		s.refuse("DeleteMessageBatch", "AccessDenied")
+		shop := pulltest.NewShop(s)
+		stop := shop.StartGate(orders.source(sqs.SourceOptions{}))
+		time.Sleep(time.Second)
+		stop()
+		require.Equal(s, 1, orders.size())
+		s.model.inject(faults{})
+		shop.StartGate(orders.source(sqs.SourceOptions{}))
+		time.Sleep(time.Hour)
+		assert.Equal(s, 1, shop.Charges())
+		assert.Zero(s, orders.size()+dead.size()+shop.DeadLetters())
+	})
 }
 
 func TestGateKeepsAMessageInDoubtThatItMayNotCopy(t *testing.T) {
