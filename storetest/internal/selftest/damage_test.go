@@ -287,11 +287,7 @@ var excusedDamages = []string{
 	`\.ListRefusedDeliveries\.OmitBefore `,
 
 	// See isOutsideTheModel in package deep.
-	`\.(FailingSince|WaitReason|ClaimedAt|EarlierAttempts|Meta)\b`,
-	`\.Claim(Effects|Occurrences)\b.*\.Label `,
-
-	// Only package engine knows data subjects, and package ack tests that a delivery gets its own back.
-	`\.AdmitDelivery\.Label `,
+	`\.(FailingSince|WaitReason|ClaimedAt|EarlierAttempts)\b`,
 
 	// This one returns no fields, and takes a key store, which a script can't copy.
 	`\.ConfirmKeyStore$`,
@@ -312,6 +308,7 @@ var excusedDamages = []string{
 	// These texts are short, and most are chosen by the store.
 	`(Occurrences?|Lease|Quarantined)\b.*\.(ID|GlobalID|Key\.Occurrence) cut`,
 	`\.(Publications\[]\.ID|Next|Keyword|Pointer|Cron|TimeZone|All\[]\.Kind) cut`,
+	`\.(AdmitDelivery|ClaimOccurrences\[]|Publications\[])\.Label cut`, // two hashes
 
 	// These methods share a type with others, and leave these fields of it empty.
 	`\.(Cancel|Complete|Erase)Occurrence\.(DueAt|LeaseUntil) `,

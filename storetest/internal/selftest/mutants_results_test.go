@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
@@ -31,6 +32,10 @@ func harms[R any](field string, apply harm) fault {
 	})
 }
 
+func withoutTenant(label reflect.Value) any {
+	return datasubject.Label{Subject: datasubject.Parse(label.String()).Subject}.Text()
+}
+
 // resultMutants show with whole stores what TestEveryDamageIsNoticed shows for each field.
 var resultMutants = []mutant{
 	{"compacts a page of the history", "results/owners", harms[durable.ReadHistory]("Bytes", compacted)},
@@ -46,6 +51,11 @@ var resultMutants = []mutant{
 		}
 	})},
 	{"cuts the operator of a partition", "results/observers", harms[eventlog.ReadPartitions]("Operator", cutAt(255))},
+	{"loses the metadata of a claimed job", "results/jobs", harms[occurrence.ClaimOccurrences]("Meta", func(v reflect.Value) any { return reflect.Zero(v.Type()).Interface() })},
+	{"loses the tenant of a claimed job", "results/jobs", harms[occurrence.ClaimOccurrences]("Label", withoutTenant)},
+	{"loses the tenant of a claimed message", "results/messages", harms[relay.ClaimEffects]("Label", withoutTenant)},
+	{"loses the data subject of a claimed effect", "results/effects", harms[relay.ClaimEffects]("Label", cutAt(0))},
+	{"loses the data subject of a delivery", "results/evidence", harms[ack.AdmitDelivery]("Label", cutAt(0))},
 	{"observes jobs in reverse", "results/jobs", harms[occurrence.ObserveOccurrences]("Occurrences", reversed)},
 	{"cuts the name of a trigger", "results/schedules", harms[trigger.ReadTriggers]("Name", cutAt(512))},
 	{"cuts the reason of a refused delivery", "results/evidence", harms[ack.ListRefusedDeliveries]("Reason", cutAt(255))},

@@ -97,6 +97,7 @@ func compareLedger(p *Pair) {
 	p.write("AdmitDelivery", admit)
 	p.db.Clock.Pass(1000 * time.Hour)
 	p.writeTwice("PruneEvidence", 0)
+	p.labelDelivery()
 }
 
 // admitOthers leaves two records in each list for operators, and a malformed delivery.
@@ -212,4 +213,7 @@ func compareMessages(p *Pair) {
 	message.ID = "held"
 	p.write("SendMessages", relay.SendMessages{Messages: []relay.Message{message}})
 	p.read("ListEffects", relay.ListEffects{Owner: relay.OwnerOfKey(message.Key)})
+
+	message.Key = "labelled"
+	p.labelEffects(relay.OwnerOfKey(message.Key), "SendMessages", relay.SendMessages{Messages: []relay.Message{message}})
 }

@@ -1,0 +1,100 @@
+package results
+
+import (
+	"reflect"
+	"strings"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/meta"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+)
+
+// keepsLabels reports whether the store says that it keeps the data subject, the tenant and the metadata of work. One
+// that shows package engine does, because erasures and runners then rely on that. An adapter may drop them.
+func (p *Pair) keepsLabels() bool { return port.Of(p.Tested.handle) != nil }
+
+// writeLabelled is [Pair.write] with a data subject, a tenant and the most metadata in the context. The other calls
+// have none, so their results can only have them from the database.
+func (p *Pair) writeLabelled(method string, args ...any) {
+	p.Helper()
+	label := datasubject.Label{Subject: datasubject.Hash("guest"), Tenant: datasubject.HashTenant("", "hotel")}
+	ctx := countersign.WithDataSubject(p.Context(), label.Text())
+	const odd = "\x00\xff&=é"
+	ctx = countersign.WithMeta(ctx, odd, odd)
+	ctx = countersign.WithMeta(ctx, "z", strings.Repeat("z", countersign.MaxMetaBytes-2*len(odd)-1))
+	plain := p.T
+	defer func() { p.T = plain }()
+	p.T = session.WithContext(ctx, plain)
+	p.write(method, args...)
+}
+
+// labelsOf returns the labels and the metadata in a result, which package deep leaves out of its comparisons.
+func labelsOf(result any) (all []string) {
+	eachField(reflect.ValueOf(&result), func(name fieldName, v reflect.Value) {
+		switch name {
+		case fieldName{"occurrence.Claimed", "Label"}, fieldName{"relay.Publication", "Label"}:
+			all = append(all, v.String())
+		default:
+			if v.Type() == reflect.TypeFor[meta.Values]() {
+				all = append(all, meta.Query(v.Interface().(meta.Values)))
+			}
+		}
+	})
+	return all
+}
+
+// labelJobs reads and claims a job that has a label and metadata.
+func (p *Pair) labelJobs() {
+	p.Helper()
+	if !p.keepsLabels() {
+		return
+	}
+	scope := countersign.Application(scriptSpace.EventStore)
+	inherits, names := fullJobs(scope, "inherits"), fullJobs(scope, "names")
+	inherits.Records[0].UniqueKey = ""
+	names.Records[0].DataSubject = "another guest"
+	p.writeLabelled("RecordOccurrences", inherits)
+	p.writeLabelled("RecordOccurrences", names)
+	for _, job := range p.claimAll(scope) {
+		p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scope, ID: job.ID})
+		p.read("FindOccurrences", occurrence.FindOccurrences{ID: job.ID})
+	}
+	p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scope})
+	p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: scope})
+	p.read("FindUniqueKey", occurrence.FindUniqueKey{Scope: scope, Trigger: scriptTrigger, UniqueKey: names.Records[0].UniqueKey})
+}
+
+// labelEffects makes a write that stores an owner's effects with a label and metadata, and then claims and parks them.
+func (p *Pair) labelEffects(owner, method string, req any) {
+	p.Helper()
+	if !p.keepsLabels() {
+		return
+	}
+	p.writeLabelled(method, req)
+	p.read("ListEffects", relay.ListEffects{Owner: owner})
+	for _, c := range p.write("ClaimEffects", relay.ClaimEffects{Relay: "r", Owners: 10}).([]relay.Claimed) {
+		p.write("SettleEffects", relay.SettleEffects{Lease: c.Lease, Failed: c.Publications[0].Effect.ID, Error: "no", Park: true})
+	}
+	p.read("ListParked", relay.ListParked{})
+}
+
+// labelDelivery lets a handler name its data subject, which the next delivery must get back.
+func (p *Pair) labelDelivery() {
+	p.Helper()
+	if !p.keepsLabels() {
+		return
+	}
+	first := fullAdmission("labelled")
+	first.PublishedAt = p.db.Clock.Now()
+	next := first
+	first.Owner, first.Attempt = sample.LongName("worker"), sample.LongName("attempt")
+	first.Steps = []ack.Step{{Event: ack.ResponseLost}}
+	p.writeLabelled("AdmitDelivery", first)
+	p.write("AdmitDelivery", next)
+}
