@@ -54,7 +54,7 @@ func ExampleNewTxPageObserver() {
 		log.Fatal(err)
 	}
 	var running sync.WaitGroup
-	running.Go(func() { _ = activity.Run(ctx) }) // in a service: service.Add(activity.Run)
+	running.Go(func() { _ = activity.Run(ctx) }) // in a service: service.Follow(activity)
 	defer running.Wait()
 	defer stop()
 

@@ -4,7 +4,7 @@
 // Start with these:
 //
 //   - [NewTxPages] and [NewTx] return a projection into your own tables, and [New] one that the store keeps for [Read].
-//   - [Projection.Run] keeps it up to date.
+//   - [Projection.Run] keeps it up to date. In a service of package app, pass it to Follow instead.
 //   - [Wait] returns when it has caught up with a write of yours, and [Projection.WaitCaughtUp] with all writes.
 //
 // For example:

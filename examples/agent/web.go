@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/flow"
 )
 
@@ -25,7 +26,7 @@ var page []byte
 func (s *service) newServer(address string, userOf func(*http.Request) string) *http.Server {
 	routes := http.NewServeMux()
 	limited := http.NewServeMux()
-	limited.Handle("PUT /", limitRequests(32, routes))
+	limited.Handle("PUT /", app.LimitRequests(32, routes))
 	limited.Handle("/", routes) // a stream would keep its slot, and a burst must not fail the health probe
 	server := &http.Server{Addr: address, Handler: limited, ReadTimeout: time.Minute}
 	serving, endStreams := context.WithCancel(context.Background())

@@ -190,7 +190,7 @@ func TestEventsObserver(t *testing.T) {
 		return updateSearchIndex(ctx, d.Source, d.Number)
 	}, eventlog.ObserverOptions{Name: "search", Sequence: eventlog.Log(ns)})
 	require.NoError(t, err)
-	service.Add(search.Run)
+	service.Follow(search)
 	require.NoError(t, service.Run(ctx))
 	assert.Equal(t, "order-42 at 0", updated)
 }
@@ -206,7 +206,7 @@ func addBalancesObserver(service *app.Service, db eventlog.TxLog[*sqlite.Tx]) (*
 	if err != nil {
 		return nil, err
 	}
-	service.Add(balances.Run)
+	service.Follow(balances)
 	return balances, nil
 }
 

@@ -37,7 +37,7 @@ func summaryFact(owner string, r durable.Record) (*proof.Fact, error) {
 }
 
 func addSummaryProjection(service *app.Service, db projection.Backend) {
-	service.Add(projection.New(db, "summary", summaryFact, projection.Options{IDPrefix: orderMachine.IDPrefix}).Run)
+	service.Follow(projection.New(db, "summary", summaryFact, projection.Options{IDPrefix: orderMachine.IDPrefix}))
 }
 
 func TestProjectionsEntities(t *testing.T) {
@@ -92,7 +92,7 @@ func addSalesProjection(service *app.Service, db projection.TxBackend[*sqlite.Tx
 		}
 		return nil
 	}, projection.Options{IDPrefix: orderMachine.IDPrefix}) // only orders
-	service.Add(sales.Run)
+	service.Follow(sales)
 	return sales
 }
 
@@ -137,7 +137,7 @@ func addSales(ctx context.Context, tx *postgres.Tx, page []projection.News) erro
 
 func addSalesPages(service *app.Service, db *postgres.Store) *projection.Projection {
 	sales := projection.NewTxPages(db, "sales-2", addSales, projection.Options{IDPrefix: orderMachine.IDPrefix})
-	service.Add(sales.Run)
+	service.Follow(sales)
 	return sales
 }
 
