@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/storetest/internal/sample"
 	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // keepsLabels reports whether the store says that it keeps the data subject, the tenant and the metadata of work. One
@@ -49,25 +50,32 @@ func labelsOf(result any) (all []string) {
 	return all
 }
 
-// labelJobs reads and claims a job that has a label and metadata.
+// labelJobs reads and claims jobs that have a label and metadata.
 func (p *Pair) labelJobs() {
 	p.Helper()
 	if !p.keepsLabels() {
 		return
 	}
-	scope := countersign.Application(scriptSpace.EventStore)
+	triggers := scriptTriggers
+	triggers.EventStore = "labels"
+	p.write("RegisterTriggers", triggers)
+	scope := countersign.Application(triggers.EventStore)
 	inherits, names := fullJobs(scope, "inherits"), fullJobs(scope, "names")
 	inherits.Records[0].UniqueKey = ""
 	names.Records[0].DataSubject = "another guest"
-	p.writeLabelled("RecordOccurrences", inherits)
-	p.writeLabelled("RecordOccurrences", names)
-	for _, job := range p.claimAll(scope) {
-		p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scope, ID: job.ID})
-		p.read("FindOccurrences", occurrence.FindOccurrences{ID: job.ID})
+	for _, req := range []occurrence.RecordOccurrences{inherits, names} {
+		p.writeLabelled("RecordOccurrences", req)
+		p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scope})
+		p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: scope})
+		if key := req.Records[0].UniqueKey; key != "" && p.met[suite.NeedUniqueKeys] {
+			p.read("FindUniqueKey", occurrence.FindUniqueKey{Scope: scope, Trigger: scriptTrigger, UniqueKey: key})
+		}
+		for _, job := range p.claimAll(scope) {
+			p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scope, ID: job.ID})
+			p.read("FindOccurrences", occurrence.FindOccurrences{ID: job.ID})
+			p.write("CompleteOccurrence", occurrence.CompleteOccurrence{Scope: scope, Lease: job.Lease})
+		}
 	}
-	p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scope})
-	p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: scope})
-	p.read("FindUniqueKey", occurrence.FindUniqueKey{Scope: scope, Trigger: scriptTrigger, UniqueKey: names.Records[0].UniqueKey})
 }
 
 // labelEffects makes a write that stores an owner's effects with a label and metadata, and then claims and parks them.
