@@ -244,17 +244,44 @@ func TestWrapperWithItsOwnTransactionsHasCountsAndLetters(t *testing.T) {
 	})
 }
 
-// A sealedStore hides the ledger, and passes no values of a context on.
-type sealedStore struct{ db *memory.Store }
-
-func (s sealedStore) InTx(ctx context.Context, body func(context.Context, once.Tx) error) error {
-	return s.db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return body(ctx, adapter.OfTx(tx)) })
+// A sealedStore hands out transactions of a type of its own, after it has been away for some of them.
+type sealedStore struct {
+	db   *memory.Store
+	wrap func(*memory.Tx) once.Tx
+	away *atomic.Int32
 }
 
-func TestAttemptLimitIsRefusedWhereNothingCounts(t *testing.T) {
-	handle := func(context.Context, once.Tx, ack.Message) (int, error) { return 0, nil }
-	err := ack.Once(t.Context(), newBroker(), sealedStore{memory.New()}, "h", handle, ack.Options{AttemptLimit: 2})
-	require.ErrorIs(t, err, countersign.ErrMalformed)
+func (s sealedStore) InTx(ctx context.Context, body func(context.Context, once.Tx) error) error {
+	if s.away.Add(-1) >= 0 {
+		return countersign.ErrRetryable
+	}
+	return s.db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return body(ctx, s.wrap(tx)) })
+}
+
+func TestOnceRefusesATransactionThatHidesDeadLetters(t *testing.T) {
+	type narrowTx struct{ once.Tx }
+	for _, wrap := range []func(*memory.Tx) once.Tx{
+		func(tx *memory.Tx) once.Tx { return adapter.OfTx(tx) },
+		func(tx *memory.Tx) once.Tx { return narrowTx{tx} },
+	} {
+		for _, outages := range []int32{0, 1} {
+			synctest.Test(t, func(t *testing.T) {
+				db := sealedStore{memory.New(), wrap, new(atomic.Int32)}
+				db.away.Store(outages)
+				b := newLeasingBroker(&leasingBroker{})
+				b.send("", "a")
+				var runs int32
+				err := ack.Once(t.Context(), b, db, "h", func(context.Context, once.Tx, ack.Message) (int, error) {
+					runs++
+					return 0, ack.Never(errors.New("a column is missing"))
+				}, ack.Options{Logger: quiet})
+				require.ErrorAs(t, err, new(*countersign.MalformedError))
+				assert.ErrorContains(t, err, fmt.Sprintf("its transaction is a %T", wrap(new(memory.Tx))))
+				assert.Equal(t, outages, runs)
+				assert.Empty(t, b.departures())
+			})
+		}
+	}
 }
 
 func TestAllThatIsFoundOfAFailingMessageCanBeErased(t *testing.T) {

@@ -131,18 +131,6 @@ func TestBrokerIsNotToldBeforeTheBodyIsKept(t *testing.T) {
 	}
 }
 
-func TestOnceKeepsABodyWithoutALedger(t *testing.T) {
-	db := memory.New()
-	b := newBroker(message("a", "1"), message("a", "2"))
-	err := ack.Once(t.Context(), b, sealedStore{db}, "h", func(context.Context, once.Tx, ack.Message) (int, error) { return 0, nil }, ack.Options{Concurrency: 1, Logger: quiet})
-	require.ErrorIs(t, err, countersign.ErrClosed)
-	stored, err := db.ReadAnswer(t.Context(), "h/dead-letter", "a")
-	require.NoError(t, err)
-	require.NotNil(t, stored)
-	assert.Contains(t, string(stored.Answer), `"Body":"Mg=="`)
-	assert.Equal(t, []string{"ack", "reject"}, b.told["a"])
-}
-
 func TestMessageThatAGateGivesUpIsKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newLeasingBroker(&leasingBroker{})

@@ -13,8 +13,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/testing/harness/adapter"
-	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -218,25 +216,6 @@ func TestLastDelivery(t *testing.T) {
 			})
 		}
 	}
-}
-
-// answersOnly is an adapter that has no more methods than once.Do needs.
-type answersOnly struct{ db *memory.Store }
-
-func (a answersOnly) InTx(ctx context.Context, body func(context.Context, once.Tx) error) error {
-	return a.db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return body(ctx, adapter.OfTx(tx)) })
-}
-
-func TestOnceRecordsRefusalsWithoutALedger(t *testing.T) {
-	db := memory.New()
-	b := newBroker(message("a", "1"), message("a", "2"), message("a", "2"))
-	err := ack.Once(t.Context(), b, answersOnly{db}, "h", func(context.Context, once.Tx, ack.Message) (int, error) { return 0, nil }, ack.Options{Concurrency: 1})
-	require.ErrorIs(t, err, countersign.ErrClosed)
-	assert.Equal(t, []string{"ack", "reject", "reject"}, b.told["a"])
-	stored, err := db.ReadAnswer(t.Context(), "h/refused", "a/1 a")
-	require.NoError(t, err)
-	require.NotNil(t, stored)
-	assert.True(t, stored.Refused)
 }
 
 // An older release has left a record without the broker's timestamp.

@@ -8,7 +8,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/deadletter"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -70,13 +69,9 @@ func (f *FailureLog) Forget(ctx context.Context, id string, payload deadletter.S
 	if countersign.CheckIdentity("id", id) != nil { // then no handler has run
 		return nil
 	}
-	err := f.store(ctx, func(ctx context.Context, s deadletter.Store) error {
+	return f.store(ctx, func(ctx context.Context, s deadletter.Store) error {
 		return s.ForgetFailure(ctx, deadletter.Message{Handler: f.handler, ID: id}, payload)
 	})
-	if port.IsHidden(err) { // then nothing was counted
-		return nil
-	}
-	return err
 }
 
 // KeepSweeping deletes the counts and the provisional letters of handled messages until ctx ends. It begins with a failure in this

@@ -67,6 +67,16 @@ func (consume sourceConsumer) expect(s *session.Session, m ack.Message, outcome 
 
 const sourceHorizon = 5 * sample.Day
 
+// canRunOnce reports whether the backend keeps dead letters, without which [ack.Once] refuses it.
+func canRunOnce(s *session.Session) bool {
+	s.Helper()
+	keepsLetters := s.LetterKeeper() == ack.KeptByStore
+	if !keepsLetters {
+		s.Logf("not run; ack.Once needs package engine behind the backend")
+	}
+	return keepsLetters
+}
+
 func consumeOnce(s *session.Session, source ack.Source, handled func(key string)) error {
 	return ack.Once(s.Context(), source, session.GuardDatabase(s, session.DatabaseOf(s.Store)), "sell", func(_ context.Context, _ session.OnceTx, m ack.Message) (bool, error) {
 		handled(m.Key)
@@ -91,6 +101,9 @@ func consumeWithGate(s *session.Session, source ack.Source, handled func(key str
 
 func reusePositionWithOnce(t suite.T, h suite.Harness) {
 	s := session.New(t, h)
+	if !canRunOnce(s) {
+		return
+	}
 	reusePosition(t, s, consumeOnce)
 }
 
@@ -143,6 +156,9 @@ func reusePosition(t suite.T, s *session.Session, consume sourceConsumer) {
 
 func listRejectedMessages(t suite.T, h suite.Harness) {
 	s := session.New(t, h)
+	if !canRunOnce(s) {
+		return
+	}
 	consume := sourceConsumer(consumeOnce)
 	expectListed := func(want ...string) {
 		t.Helper()
