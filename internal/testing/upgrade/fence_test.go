@@ -217,11 +217,19 @@ func TestStepsByHandShutOutTheRelease(t *testing.T) {
 	for _, kind := range []string{"sqlite", "postgres"} {
 		t.Run(kind, func(t *testing.T) {
 			at := newPlace(t, kind)
-			step, table := sqlite.Migrations()[stepsql.FencedStep-1].SQL, sqlite.DefaultPrefix+"store"
-			if kind == "postgres" {
+			var step string // with those after it
+			table := sqlite.DefaultPrefix + "store"
+			if kind == "sqlite" {
+				for _, s := range sqlite.Migrations()[stepsql.FencedStep-1:] {
+					step += s.SQL
+				}
+			} else {
 				steps, err := postgres.MigrationsInSchema(at.Name)
 				require.NoError(t, err)
-				step, table = steps[stepsql.FencedStep-1].SQL, at.Name+".store"
+				for _, s := range steps[stepsql.FencedStep-1:] {
+					step += s.SQL
+				}
+				table = at.Name + ".store"
 			}
 			const refusal = "stop all such processes, make a backup, and start again"
 			older := startRelease(t, fencedOut, at, "old")
