@@ -69,7 +69,7 @@ func isOwnPlace(s record.Store, p backlog.Place) bool {
 // countSharedPlaces returns the tenant's part of the outbox, the calls, new_jobs and the projections. The store counts
 // these only for all tenants together, so the function reads the tenant's lists.
 func countSharedPlaces(ctx context.Context, v *record.View) ([]backlog.Place, error) {
-	c := sharedPlaces{now: v.Now, isWaitingKey: map[[2]string]bool{}}
+	c := sharedPlaces{now: v.Now, isWaitingKey: map[[2]string]bool{}, isHeldKey: map[[2]string]bool{}}
 	for _, f := range []Filter{
 		{Kind: countersign.EffectSubject},
 		{Kind: countersign.EffectSubject, State: record.StatePending},
@@ -96,6 +96,7 @@ type sharedPlaces struct {
 	now          time.Time
 	places       []backlog.Place
 	isWaitingKey map[[2]string]bool // by the kind and the owner of outbox messages
+	isHeldKey    map[[2]string]bool // likewise, for those behind a parked one
 }
 
 // add counts an item, and returns its place. The result is nil for a partition of an observer, which has its own.
@@ -144,6 +145,13 @@ func (c *sharedPlaces) addEffect(p *backlog.Place, i Item) {
 	switch {
 	case i.State == record.StateParked:
 		p.Stuck++
+		return
+	case i.WaitsFor != "": // no relay can take it, so it is no backlog
+		p.HeldSince = earlier(p.HeldSince, since)
+		if key := [2]string{i.Name, i.OrderKey}; !c.isHeldKey[key] {
+			c.isHeldKey[key] = true
+			p.HeldKeys++
+		}
 		return
 	case i.Attempts == 0 && i.Due.After(c.now):
 		p.Later++

@@ -51,7 +51,7 @@ func (r *request) concerns(groups []*group, now time.Time) ([]concern, error) {
 	for _, g := range groups[:min(len(groups), maxConcerns)] {
 		d := diagnosis{request: r, group: g, now: now}
 		for _, check := range []func() error{
-			d.checkStuck, d.checkRefused, d.checkHeld, d.checkDeadlock, d.checkFailing, d.checkPause, d.checkLateness,
+			d.checkStuck, d.checkHeldKeys, d.checkRefused, d.checkHeld, d.checkDeadlock, d.checkFailing, d.checkPause, d.checkLateness,
 			d.checkDoubt, d.checkOrder, d.checkUnread, d.checkWarned,
 		} {
 			if err := check(); err != nil {

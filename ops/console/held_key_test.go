@@ -59,3 +59,25 @@ func TestOperatorsLearnForWhichParkedMessageAKeyWaits(t *testing.T) {
 	require.NoError(t, err)
 	assert.Contains(t, get(page), "Later messages with the same key wait for a parked message.")
 }
+
+func TestTenantsOverviewBlamesTheParkedMessage(t *testing.T) {
+	s := newJobShop(t)
+	for _, m := range []relay.Message{{ID: "first", Tenant: "acme"}, {ID: "second", Tenant: "acme"}, {ID: "third", Tenant: "bolt"}} {
+		m.Kind, m.Key = "orders", "42"
+		require.NoError(t, relay.Send(t.Context(), s.db, m))
+	}
+	claimed, err := s.db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r"})
+	require.NoError(t, err)
+	_, err = s.db.SettleEffects(t.Context(), relay.SettleEffects{Lease: claimed[0].Lease, Failed: "first", Error: "too large", Park: true})
+	require.NoError(t, err)
+	s.Advance(time.Hour)
+
+	for tenant, want := range map[string]string{
+		"acme": "Later messages with the same key wait for a parked message",
+		"bolt": "Messages in 1 key wait for a parked message",
+	} {
+		overview := tenantClient(t, s.db, tenant).get("").text()
+		assert.Contains(t, overview, want)
+		assert.NotRegexp(t, "listed process|Work has waited", overview)
+	}
+}
