@@ -92,9 +92,9 @@ type Reader interface {
 	// longest chain of flows that wait for each other.
 	ReadWaits(ctx context.Context, jobs []occurrence.Occurrence) (map[string]JobWait, error)
 
-	// FindJobAhead returns the job that must end before another one with its order key can begin. Its reads don't grow
-	// with the jobs that have the key.
-	FindJobAhead(ctx context.Context, job occurrence.ReadOccurrence) (ahead occurrence.Occurrence, found bool, err error)
+	// FindJobsAhead returns the job that must end before each of these can begin, by the id of the job behind it. It
+	// takes a fixed number of reads, however many jobs have their order keys.
+	FindJobsAhead(ctx context.Context, jobs []occurrence.Occurrence) (map[string]occurrence.Occurrence, error)
 
 	// ReadFailures returns the recent failures of a job, the oldest first. A job that is completed, cancelled or gone
 	// has none.

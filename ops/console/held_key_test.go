@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/observe"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/relay"
@@ -80,4 +81,25 @@ func TestTenantsOverviewBlamesTheParkedMessage(t *testing.T) {
 		assert.Contains(t, overview, want)
 		assert.NotRegexp(t, "listed process|Work has waited", overview)
 	}
+}
+
+func TestOperatorsLearnForWhichFailingJobAKeyWaits(t *testing.T) {
+	s := newJobShop(t)
+	for _, id := range []string{"ann-grant", "ann-revoke", "bob-grant", "bob-revoke"} {
+		_, err := s.trial.Record(t.Context(), s.db, "it is down", &occurrence.RecordOptions{ID: id, OrderKey: id[:3]})
+		require.NoError(t, err)
+	}
+	_, err := s.worker.RunDue(t.Context())
+	require.NoError(t, err)
+
+	requireInOrder(t, s.ann.get(jobList+"&state=behind_order_key").text(),
+		"trial ann-revoke", "waits for trial ann-grant, which is failing", "trial bob-revoke", "waits for trial bob-grant, which is failing")
+	assert.Contains(t, s.ann.get("").text(), "It is failing, and keeps its key")
+	subjectOf := func(id string) countersign.Subject {
+		return countersign.NewSubject(countersign.JobSubject, occurrence.ID(countersign.DefaultScope(), "trial", id))
+	}
+	story, err := ops.Show(t.Context(), s.db, subjectOf("bob-revoke"), ops.ShowOptions{})
+	require.NoError(t, err)
+	assert.Contains(t, story.Items[0].Note, string(subjectOf("bob-grant"))+", which is failing")
+	assert.Contains(t, story.Verdict.Text, "The job trial bob-grant is retrying")
 }

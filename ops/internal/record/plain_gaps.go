@@ -28,8 +28,8 @@ func (plainReader) ReadWaits(context.Context, []occurrence.Occurrence) (map[stri
 	return nil, nil
 }
 
-func (plainReader) FindJobAhead(context.Context, occurrence.ReadOccurrence) (occurrence.Occurrence, bool, error) {
-	return occurrence.Occurrence{}, false, nil
+func (plainReader) FindJobsAhead(context.Context, []occurrence.Occurrence) (map[string]occurrence.Occurrence, error) {
+	return nil, nil
 }
 
 func (plainReader) ReadFailures(context.Context, occurrence.ReadOccurrence) ([]failurelog.Failure, error) {
