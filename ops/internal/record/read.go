@@ -44,7 +44,7 @@ func (v *View) Read(ctx context.Context, s countersign.Subject) (model.Item, err
 		return i, err
 	case countersign.EffectSubject:
 		e, err := v.ReadEffect(ctx, names[0], names[1])
-		return EffectItem(names[0], e), err
+		return v.ItemOfEffect(names[0], e), err
 	case countersign.OwnerSubject:
 		i, _, err := v.ReadOwner(ctx, names[0])
 		return i, err
