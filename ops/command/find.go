@@ -33,10 +33,8 @@ func find(ctx context.Context, c *call) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if len(all) == 0 {
-		if err := c.noteDataSubject(ctx, c.args[0]); err != nil {
-			return false, err
-		}
+	if err := c.noteDataSubject(ctx, c.args[0], len(all) > 0); err != nil && len(all) == 0 {
+		return false, err
 	}
 	if !c.json {
 		err := c.printItems(all)
@@ -58,14 +56,18 @@ func find(ctx context.Context, c *call) (bool, error) {
 	return false, nil
 }
 
-// noteDataSubject says so if a text that is no id is the data subject of some records.
-func (c *call) noteDataSubject(ctx context.Context, text string) error {
+// noteDataSubject says so if a text is the data subject of some records.
+func (c *call) noteDataSubject(ctx context.Context, text string, isID bool) error {
 	found, err := ops.EraseDataSubject(ctx, c.db, ops.Decision{DryRun: true}, text, nil)
 	if errors.Is(err, countersign.ErrMalformed) || errors.Is(err, errors.ErrUnsupported) {
 		return nil
 	}
 	if n := digest.CountRecords(found); n > 0 {
-		c.note("it is no id, but the data subject of " + wording.Plural(n, "record") + ". To count them by their kinds:")
+		lead := "it is no id, but"
+		if isID {
+			lead = "it is also"
+		}
+		c.note(lead + " the data subject of " + wording.Plural(n, "record") + ". To count them by their kinds:")
 		c.note("  " + c.line("erase", "-dry-run", "-data-subject="+text))
 	}
 	return err

@@ -70,3 +70,9 @@ func TestEachRetryButtonWarnsOfAnOldStep(t *testing.T) {
 	story := form.click("Give the outcome instead").submit("reason", "asked", "step", "charge", "outcome", "result", "value", `"ch_1"`)
 	assert.NotContains(t, story.text(), warning)
 }
+
+func TestOverviewNamesTheParentOfAHeldChild(t *testing.T) {
+	db := countersigntest.Memory(t).Open()
+	incident.HoldFanOut(t, db, 230)
+	assert.Regexp(t, `of flow:\S+ batch-1`, newClient(t, db, "ann").get("").text())
+}

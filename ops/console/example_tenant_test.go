@@ -31,8 +31,11 @@ func Example_oneTenant() {
 	db := memory.New()
 	page, err := console.New(db, console.Options{
 		Authenticate: operatorOf,
-		Tenant:       func(r *http.Request) string { return sessionOf(r).Tenant },                     // "" refuses the request
-		ShowsOwner:   func(tenant, owner string) bool { return strings.HasPrefix(owner, tenant+"/") }, // nil shows none
+		Tenant:       func(r *http.Request) string { return sessionOf(r).Tenant }, // "" refuses the request
+		ShowsOwner: func(tenant, owner string) bool { // nil shows none
+			_, id, _ := strings.Cut(owner, "/") // "booking/acme/17" has the IDPrefix "booking/"
+			return strings.HasPrefix(id, tenant+"/")
+		},
 	})
 	if err != nil {
 		log.Fatal(err)

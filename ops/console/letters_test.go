@@ -69,3 +69,25 @@ func TestOverviewOffersReplayBehindConflicts(t *testing.T) {
 	}
 	assert.Contains(t, newClient(t, db, "ann").get("").click("Replay all").text(), "Replay: 1 record")
 }
+
+func TestDeadLettersAreGroupedByTheirStoredTexts(t *testing.T) {
+	db := memory.New()
+	for n, text := range []string{"no such street", "no such street", "the card has expired"} {
+		id := strconv.Itoa(n)
+		origin := deadletter.Origin{Key: "orders:" + id, MessageID: id, Delivery: "d", Handler: "orders", Reason: "*errors.errorString"}
+		_, err := port.Of(db).Letters().KeepLetter(t.Context(), deadletter.Letter{Origin: origin, Content: deadletter.Content{ErrorText: text}})
+		require.NoError(t, err)
+	}
+	const letters = "?page=list&kind=delivery&state=dead_letter"
+	ann := newClient(t, db, "ann")
+	list := ann.get(letters)
+	assert.NotContains(t, list.text(), "errorString")
+	requireInOrder(t, list.text(), "By error", "2 no such street", "1 the card has expired")
+
+	group := list.click("Show")
+	assert.Equal(t, 2, group.numRows())
+	assert.Contains(t, group.currentTab(), " 2")
+	assert.Contains(t, group.click("Replay all").text(), "Replay: 2 records")
+	assert.Equal(t, 3, ann.get(letters+"&error=errorString").numRows(), "the stored error still matches")
+	assert.NotContains(t, ann.as("blind").get(letters).html, "street")
+}

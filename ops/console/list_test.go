@@ -119,7 +119,7 @@ func TestTabsCountStatesAndLeaveOutRareReasons(t *testing.T) {
 
 func TestNeedsAttentionHasATabForEachKindWithTrouble(t *testing.T) {
 	list := newClient(t, incident.New(t, "").DB, "ann").get("?page=list")
-	assert.Equal(t, "All 6 Jobs 4 Outbox 1 Calls 1 Partitions 1", list.part("nav", `class="tabs"`), "all has only the call of the job in doubt")
+	assert.Equal(t, "All 6 Jobs 3 Outbox 1 Calls 1 Partitions 1", list.part("nav", `class="tabs"`), "a job in doubt counts as its call")
 	assert.Equal(t, 6, list.numRows())
 	assert.Contains(t, list.click("Outbox 1").text(), "outbox message")
 }
@@ -285,6 +285,6 @@ func TestRetryingOutboxMessageIsSkippedOnlyByItself(t *testing.T) {
 
 	list := s.ann.get("?page=list&kind=effect&state=retrying")
 	assert.NotContains(t, list.text(), "Skip all")
-	assert.NotContains(t, s.ann.get("?page=bulk&kind=effect&state=retrying&action=skip").main(), "<form")
+	assert.Contains(t, s.ann.get("?page=bulk&kind=effect&state=retrying&action=skip").text(), "There is nothing to do")
 	assert.Contains(t, list.click("Skip").submit("reason", "it is gone").text(), "Skipped by ann: it is gone")
 }

@@ -18,13 +18,14 @@ type searchPage struct {
 	Verdicts        []*verdictCard // of several stories
 	Records         []record
 	HasUntold       bool // some of the records have the id itself, and are not in the story
+	HasErased       bool // some of the stories are erased, and with them their causes
 	HasMore         bool
 	Note            string
 	FindArgument    string // the text as a word of a shell, if the search has not looked at all jobs
 	EraseURL        string
 	EraseSubjectURL string
 	HasTenant       bool // then data subjects are neither searched nor erased
-	SubjectRecords  int  // that carry the text as their data subject, if it is the id of none
+	SubjectRecords  int  // that carry the text as their data subject
 }
 
 func showSearch(r *request) (response, error) {
@@ -56,11 +57,10 @@ func showSearch(r *request) (response, error) {
 		}
 	}
 	data.Records = r.rows(listed)
-	if len(found.Matches) == 0 {
-		data.SubjectRecords, err = r.store.countOfDataSubject(r.Context(), id)
-		if err != nil {
-			return response{}, err
-		}
+	data.HasErased = slices.ContainsFunc(found.Stories, func(s ops.Story) bool { return s.Verdict.State == "erased" })
+	data.SubjectRecords, res.cause = r.store.countOfDataSubject(r.Context(), id)
+	if res.cause != nil && len(found.Matches) == 0 { // otherwise the operator still needs the matches
+		return response{}, res.cause
 	}
 	data.HasMore = found.HasMore
 	data.Note = found.Note

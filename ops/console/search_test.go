@@ -1,6 +1,7 @@
 package console_test
 
 import (
+	"context"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/relay"
@@ -128,4 +130,28 @@ func TestSearchKnowsADataSubject(t *testing.T) {
 	assert.NotContains(t, found.text(), "Nothing is called")
 	assert.NotContains(t, found.html, "page=erase", "ann may not erase")
 	assert.Contains(t, ann.search("bob").text(), "Nothing is called bob")
+}
+
+func TestSearchNamesADataSubjectThatIsAlsoAnID(t *testing.T) {
+	s := newJobShop(t)
+	for _, id := range []string{"ada", "order-1"} {
+		_, err := s.trial.Record(t.Context(), s.db, "", &occurrence.RecordOptions{ID: id, DataSubject: "ada"})
+		require.NoError(t, err)
+	}
+	requireInOrder(t, s.ann.search("ada").text(), "trial ada", "ada is also the data subject of 2 records")
+}
+
+func TestSearchDoesNotDenyTheCausesOfErasedJobs(t *testing.T) {
+	s := newJobShop(t)
+	first := countersign.NewSubject(countersign.JobSubject, occurrence.ID(countersign.DefaultScope(), "trial", "order-1"))
+	second := countersign.NewSubject(countersign.JobSubject, occurrence.ID(countersign.DefaultScope(), "invoice", "order-1"))
+	for job, ctx := range map[*occurrence.Job[string]]context.Context{s.trial: t.Context(), s.invoice: countersign.WithCause(t.Context(), first)} {
+		_, err := job.Record(ctx, s.db, "", &occurrence.RecordOptions{ID: "order-1"})
+		require.NoError(t, err)
+	}
+	for _, subject := range []countersign.Subject{first, second} {
+		_, err := ops.Do(t.Context(), s.db, ops.Decision{Action: ops.Erase, Subject: subject, Operator: "ann", Reason: "request 17"})
+		require.NoError(t, err)
+	}
+	assert.Contains(t, s.ann.search("order-1").text(), "Some are erased, so the store may no longer know")
 }

@@ -139,12 +139,14 @@ func (r *request) kindTabs(f ops.Filter) (tabs, error) {
 		if err != nil {
 			return tabs{States: all[:1]}, err
 		}
-		if counted, _ := countOf(counts, string(ofKind.State)); mayHaveRecords(f, counted) {
+		counted, _ := countOf(counts, string(ofKind.State))
+		inDoubt, _ := countOf(counts, string(jobwait.InDoubt)) // their calls count for them, as in the list of all kinds
+		counted.Count = max(counted.Count-inDoubt.Count, 0)
+		if mayHaveRecords(f, counted) {
 			t := tab{Label: kind.title, URL: filterLink("list", ofKind)}
 			t.setCount(counted, bad)
 			all = append(all, t)
-			inDoubt, _ := countOf(counts, string(jobwait.InDoubt)) // the list of all kinds has only their calls
-			total.Count += counted.Count - inDoubt.Count
+			total.Count += counted.Count
 			total.AtLeast = total.AtLeast || counted.AtLeast
 		}
 	}

@@ -54,6 +54,7 @@ func TestListOpensOnATabWithRecords(t *testing.T) {
 	assert.Equal(t, "Needs attention 1", ann.get(flows).currentTab())
 	assert.Contains(t, ann.get(flows).text(), "order-2")
 	assert.Equal(t, "All 1", ann.get("?page=list").currentTab(), "the flow and its call count once")
+	assert.NotContains(t, ann.get("?page=list").text(), "Jobs 1")
 
 	require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "stock"}))
 	assert.Contains(t, ann.get("?page=list&kind=effect").text(), "stock")

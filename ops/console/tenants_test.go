@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/console"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
@@ -200,4 +201,19 @@ type slowLedger struct{ store.Wrapper }
 
 func (slowLedger) FindEvidence(context.Context, []string) ([]ack.Record, error) {
 	return nil, context.DeadlineExceeded
+}
+
+func TestTenantGetsNoLinkToARequestAndNoAdviceForDevelopers(t *testing.T) {
+	s := newJobShop(t)
+	ctx := countersign.WithCause(t.Context(), countersign.NewSubject(countersign.MessageSubject, "POST /orders", "key-1"))
+	_, err := s.trial.Record(ctx, s.db, "", &occurrence.RecordOptions{ID: "order-1", Scope: queueOf("acme")})
+	require.NoError(t, err)
+	require.NoError(t, relay.Send(ctx, s.db, relay.Message{Kind: "paid", Key: "order-1", Tenant: "acme"}))
+
+	for _, p := range tenantClient(t, s.db, "acme").crawl("?page=search&q=order-1") {
+		assert.NotEqual(t, http.StatusNotFound, p.status, p.url.String())
+	}
+	empty := tenantClient(t, s.db, "bolt").get("").text()
+	assert.Contains(t, empty, "You have no work here yet")
+	assert.NotContains(t, empty, "tx.Record")
 }

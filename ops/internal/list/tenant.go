@@ -13,6 +13,11 @@ import (
 // shownParts returns the parts of a kind, without the records that the view hides.
 func (k lister) shownParts(ctx context.Context, v *record.View, f model.Filter) ([]part, error) {
 	parts, err := k.parts(ctx, v, f)
+	if k.kind == countersign.DeliverySubject && v.GoesByErrorTexts(f) && f.Error != "" {
+		for n, p := range parts {
+			parts[n] = p.withErrorTexts(v, f)
+		}
+	}
 	if err != nil || !v.HasTenant() {
 		return parts, err
 	}

@@ -3,11 +3,13 @@ package record
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
@@ -33,6 +35,38 @@ func TitleOf(o occurrence.Occurrence) string {
 		return fmt.Sprintf("%s %s of %s", inspect.Label(o.Trigger), inspect.StepLabel(step), JobSubject(parent[:ShortIDDigits]))
 	}
 	return inspect.Label(o.Trigger) + " " + o.IdempotencyID
+}
+
+// NameParents puts the title of its parent into that of each child among the items of a list, in place of the parent's
+// short subject. Operators know the order number, and not that hash. It reads once for each generation.
+func (v *View) NameParents(ctx context.Context, items []model.Item) error {
+	children := map[occurrence.ReadOccurrence][]*model.Item{} // by the ancestor that their titles end with
+	for n, i := range items {
+		if id, _, isChild := jobstep.ParseChildID(i.OwnID); isChild && i.Flow != "" {
+			own := v.PlaceOf(strings.TrimPrefix(string(i.Subject), countersign.JobSubject+"/"))
+			parent := occurrence.ReadOccurrence{Scope: own.Scope, ID: id} // a child is in the queue of its parent
+			children[parent] = append(children[parent], &items[n])
+		}
+	}
+	for generation := 0; generation < MostGenerations && len(children) > 0; generation++ {
+		parents, err := v.Reader.FindJobsAt(ctx, slices.Collect(maps.Keys(children)))
+		if err != nil {
+			return err
+		}
+		next := map[occurrence.ReadOccurrence][]*model.Item{}
+		for _, parent := range parents {
+			own := children[occurrence.ReadOccurrence{Scope: parent.Scope, ID: parent.ID}]
+			for _, child := range own {
+				child.Title = strings.TrimSuffix(child.Title, string(JobSubject(parent.ID[:ShortIDDigits]))) + TitleOf(parent)
+			}
+			if id, _, isChild := jobstep.ParseChildID(parent.IdempotencyID); isChild {
+				grandparent := occurrence.ReadOccurrence{Scope: parent.Scope, ID: id}
+				next[grandparent] = append(next[grandparent], own...)
+			}
+		}
+		children = next
+	}
+	return nil
 }
 
 // describeFlow changes the item of a job into that of a flow. It needs no history. A story adds what only that knows.

@@ -148,6 +148,29 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	visit("away", empty)
 }
 
+func TestFieldsAndMenuKeepTheirRoom(t *testing.T) {
+	b := openTab(t)
+	ann, _ := serve(t, incident.New(t, "").DB)
+	b.setLook(desktop, "light")
+	b.do(chromedp.EmulateViewport(1280, 720))
+	for _, kind := range []string{"effect", "job", "delivery", "partition"} {
+		b.open(ann + "?page=list&kind=" + kind)
+		const fields = `[...document.querySelectorAll("#filter label input")]`
+		assert.GreaterOrEqual(t, evaluate[int](b, `Math.min(...`+fields+`.map((field) => field.offsetWidth))`), 100, kind)
+		if *screenshots != "" {
+			b.save(chromedp.CaptureScreenshot(), filepath.Join(*screenshots, "filter-"+kind+".png"))
+		}
+	}
+
+	b.do(chromedp.EmulateViewport(1024, 480)) // a laptop that is zoomed in
+	evaluate[bool](b, `document.body.style.fontSize = "20px", true`)
+	const top, bottom = `document.getElementById("show-keys").getBoundingClientRect().top`, `document.getElementById("menu").getBoundingClientRect().bottom`
+	assert.True(t, evaluate[bool](b, top+" >= "+bottom), "Shortcuts is below the menu")
+	if *screenshots != "" {
+		b.save(chromedp.CaptureScreenshot(), filepath.Join(*screenshots, "large-text.png"))
+	}
+}
+
 // checkLook checks that the page fits a phone. With -screenshots, it saves the page for a phone and a desktop, light and dark.
 // With -axe, it checks the page's accessibility in both colour schemes.
 func (b *tab) checkLook(name string) {
