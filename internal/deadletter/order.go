@@ -41,7 +41,7 @@ const namesPerTake = 100
 //  1. It lists the names of the marks, reads those that are new, and adds each to the [Line] of its order key.
 //  2. It tries only the first mark of each line, and reads that again before. It drops a mark that has ended, whatever
 //     the result was. While a mark is leased or rests, its line waits. So consumers need not know of each other.
-//  3. It lists the names again when it finds nothing to take, and when the list [Worklist.IsStale].
+//  3. It lists the names again when it has no marks left, and when the list [Worklist.IsStale].
 //
 // A listing is no snapshot. While an operator marks letters in their order, it can have a later mark and miss an
 // earlier one. So a mark is taken only after a second listing, which has all marks that were made before it.
