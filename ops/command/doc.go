@@ -17,5 +17,5 @@
 // The guide is docs/run/operating.md, and docs/reference/command.md says what differs from the command countersign.
 //
 // The input of scripts on Windows is accepted: a list can have its line ends, and a JSON value can have a byte order
-// mark.
+// mark. With that mark, a value on the standard input can also be in UTF-16. Any other value must be in UTF-8.
 package command

@@ -1,12 +1,17 @@
 package command_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/charmap"
+	"golang.org/x/text/encoding/unicode"
 )
 
 func newSubscriptions(t *testing.T) (*server, *incident.Subscriptions, string) {
@@ -61,6 +66,37 @@ func TestLargeValueComesFromTheInputAndIsShownOnRequest(t *testing.T) {
 	app.Work(t)
 	assert.Less(t, len(s.run(0, "show"+subject)), 20_000)
 	assert.Greater(t, len(s.run(0, "show -payload"+subject)), 1<<20)
+}
+
+func TestValueIsReadRightOrRefusedForItsEncoding(t *testing.T) {
+	const value = `"Königstraße"`
+	encode := func(e encoding.Encoding, text string) string {
+		encoded, err := e.NewEncoder().String(text)
+		require.NoError(t, err)
+		return encoded
+	}
+	s, app, subject := newSubscriptions(t)
+	withoutMark := unicode.UTF16(unicode.LittleEndian, unicode.IgnoreBOM)
+	for _, refused := range []string{encode(charmap.Windows1252, value), encode(withoutMark, value), encode(withoutMark, "7")} {
+		s.input = refused
+		for _, line := range []string{"signal -name plan -value ", "outcome -step wait -result "} {
+			for _, source := range []string{"-", refused} {
+				assert.Contains(t, s.run(2, line+source+" -reason phoned"+subject), "is not encoded in UTF-8", line+source)
+			}
+		}
+	}
+	assert.NotContains(t, s.run(0, "acts"), "phoned")
+
+	for i, e := range []encoding.Encoding{
+		unicode.UTF8, unicode.UTF8BOM,
+		unicode.UTF16(unicode.LittleEndian, unicode.UseBOM), unicode.UTF16(unicode.BigEndian, unicode.UseBOM),
+	} {
+		plan := fmt.Sprint("Königstraße 🏠 \ufffd ", i)
+		s.input = encode(e, `"`+plan+"\"\r\n")
+		s.run(0, "signal -name plan -value - -reason phoned"+subject)
+		app.Work(t)
+		assert.Contains(t, s.run(0, "show -payload"+subject), "on "+plan)
+	}
 }
 
 func TestDismissSaysThatItDeletes(t *testing.T) {

@@ -37,6 +37,7 @@ func TestFormSendsASignalOnce(t *testing.T) {
 	assert.Contains(t, form.text(), "The flow waits for plan or end")
 	assert.Equal(t, http.StatusForbidden, ann.as("reader").get(form.url.String()).status)
 	assert.Contains(t, form.submit("reason", "phoned", "signal", "plan", "value", "gold").text(), "not JSON")
+	assert.Contains(t, form.submit("reason", "phoned", "signal", "plan", "value", "\"K\xf6nig\"").text(), "not encoded in UTF-8")
 	assert.Contains(t, form.submit("reason", "phoned", "signal", "plan", "value", strings.Repeat("1", 1<<20+1)).text(), "more than 1,048,576 bytes")
 	assert.Contains(t, form.submit("reason", "phoned", "signal", "plan", "value", strings.Repeat("1", 4<<20)).text(), "too large")
 
