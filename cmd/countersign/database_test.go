@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -22,6 +23,16 @@ func inEmptyFolder(t *testing.T) string {
 	return folder
 }
 
+// uriPath returns an absolute path as a file: URI has it, which on Windows is /C:/folder/shop.db.
+func uriPath(path string) string { return "/" + strings.TrimPrefix(filepath.ToSlash(path), "/") }
+
+// noSuchFile returns the system's words for a file that does not exist.
+func noSuchFile(t *testing.T) string {
+	_, err := os.Open(filepath.Join(t.TempDir(), "missing"))
+	require.ErrorIs(t, err, os.ErrNotExist)
+	return errors.Unwrap(err).Error()
+}
+
 func TestNamesOfSQLiteFiles(t *testing.T) {
 	folder := inEmptyFolder(t)
 	code, _, errs := runCommand(t, "", "migrate", "sqlite://"+folder+"/my%20shop.db")
@@ -30,7 +41,7 @@ func TestNamesOfSQLiteFiles(t *testing.T) {
 		"FILE", "file:FILE", "file://DIR/FILE?_busy_timeout=100", "sqlite:FILE", "sqlite://FILE", "sqlite3://./FILE", "SQLITE3:DIR/FILE", "sqlite://DIR/FILE",
 		"sqlite:///FILE", "sqlite:///./FILE", "sqlite:///DIR/FILE", "sqlite+aiosqlite:///FILE", "sqlite://file:FILE",
 	} {
-		name = strings.ReplaceAll(name, "DIR", folder)
+		name = strings.NewReplacer("file://DIR", "file://"+uriPath(folder), "DIR", folder).Replace(name)
 		good := strings.ReplaceAll(name, "FILE", "my shop.db")
 		_, out, errs := runCommand(t, "", "status", good)
 		assert.Equal(t, "nothing waits\n", out, "%s: %s", good, errs)
@@ -69,7 +80,10 @@ func TestArgumentsWinOverTheEnvironment(t *testing.T) {
 	t.Setenv(commonVariable, "sqlite://common.db")
 	_, _, errs := runCommand(t, "", "status")
 	assert.Contains(t, errs, "common.db, which DATABASE_URL names: no such file")
-	for _, args := range [][]string{{"migrate", "first"}, {"import", "second", "-"}, {"list", "first"}, {"find", "second", "1"}} {
+	for _, args := range [][]string{
+		{"migrate", "first"}, {"import", "second", "-"}, {"list", "./first"}, {"list", "first", "jobs"},
+		{"find", "second", "1"}, {"migrate", "jobs"}, {"list", "jobs", "jobs"},
+	} {
 		code, _, errs := runCommand(t, `{"records":0}`, args...)
 		assert.Zero(t, code, errs)
 	}
@@ -80,4 +94,13 @@ func TestArgumentsWinOverTheEnvironment(t *testing.T) {
 	assert.Zero(t, code, errs)
 	_, err := os.Stat("common.db")
 	assert.ErrorIs(t, err, os.ErrNotExist)
+
+	code, _, errs = runCommand(t, "", "list", "second")
+	assert.Equal(t, exitError, code, "a single word is a job kind")
+	assert.Contains(t, errs, "if that file is the database, write ./second")
+	t.Setenv(databaseVariable, "")
+	t.Setenv(commonVariable, "")
+	for _, name := range []string{"second", "jobs"} {
+		assert.Equal(t, "nothing\n", succeed(t, "list", name), "without a variable, it is the database")
+	}
 }

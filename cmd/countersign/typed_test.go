@@ -247,9 +247,13 @@ func TestFilesWithTheNamesOfKindsAndTriggers(t *testing.T) {
 	s := newShell(t, "sqlite")
 	job := s.quarantine(tenant("eu"), "invoice", "1")
 	t.Chdir(t.TempDir())
-	require.NoError(t, errors.Join(os.Mkdir("jobs", 0o700), os.WriteFile("invoice", []byte("a program"), 0o700)))
-	assert.Contains(t, s.run(0, "list jobs"), job)
-	assert.Contains(t, s.run(0, "list invoice"), job)
+	prefix := strings.TrimPrefix(job, "job/")[:12]
+	for _, name := range []string{"jobs", "invoice", prefix} {
+		require.NoError(t, os.WriteFile(name, []byte("a file"), 0o600))
+	}
+	for _, line := range []string{"list jobs", "list invoice", "show " + prefix} {
+		assert.Contains(t, s.run(0, line), job)
+	}
 }
 
 func TestJSONIsAlwaysJSON(t *testing.T) {

@@ -2,6 +2,7 @@ package command
 
 import (
 	"os"
+	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
@@ -53,9 +54,9 @@ func (n anyNames) Hide(text, name string) string {
 
 func (anyNames) Patience(string) time.Duration { return commandhook.Patience }
 
-// isDataFile reports whether an argument names a file, which can be a database. A program does not count, because a
-// service often has the name of one of its job kinds.
-func isDataFile(arg string) bool {
+// isFilePath reports whether an argument names a file together with its folder, as ./shop does. The file must exist,
+// because the name of a job kind can have a slash too.
+func isFilePath(arg string) bool {
 	info, err := os.Stat(arg)
-	return err == nil && info.Mode().IsRegular() && info.Mode()&0o111 == 0
+	return err == nil && info.Mode().IsRegular() && filepath.Base(arg) != arg
 }

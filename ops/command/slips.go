@@ -150,6 +150,12 @@ func (c *call) checkLostDatabase() error {
 	return nil
 }
 
+// isDataFile reports whether a word names a file that could be a database. It only serves to find slips.
+func isDataFile(word string) bool {
+	info, err := os.Stat(word)
+	return err == nil && info.Mode().IsRegular() && info.Mode()&0o111 == 0
+}
+
 // isEmptyFile reports whether a name is that of a file without content, such as the flag file of a maintenance page.
 func isEmptyFile(name string) bool {
 	info, err := os.Stat(name)
