@@ -399,6 +399,7 @@ func TestForeignKeysAreAsTheHandleHasThem(t *testing.T) {
 
 // A file that was moved or removed under a running process keeps nothing.
 func TestSQLiteFileThatIsGoneIsNoticed(t *testing.T) {
+	tier.SkipOnWindows(t, "an open file can't be moved or removed")
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "shop.db")
 	db, err := sqlite.Open(t.Context(), path, nil)

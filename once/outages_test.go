@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
@@ -91,6 +92,7 @@ func TestWrongSetupIsNoDeadLetter(t *testing.T) {
 
 // If the WAL file was deleted, a commit would be in no file that anybody opens later.
 func TestSQLiteNoticesThatItsLogIsGone(t *testing.T) {
+	tier.SkipOnWindows(t, "an open file can't be moved or removed")
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "shop.db")
 	db, err := sqlite.Open(t.Context(), path, nil)
@@ -108,6 +110,7 @@ func TestSQLiteNoticesThatItsLogIsGone(t *testing.T) {
 
 // If a link to the database's folder was changed, other processes open another file.
 func TestSQLiteNoticesThatALinkLeadsElsewhere(t *testing.T) {
+	tier.SkipOnWindows(t, "creating a symbolic link needs a privilege")
 	t.Parallel()
 	dir := t.TempDir()
 	link := filepath.Join(dir, "current")
@@ -251,6 +254,7 @@ func TestMongoRepeatsWhileOthersAreFaster(t *testing.T) {
 // A connection that goes back to the application's pool has no hooks: its own transactions
 // can commit and roll back.
 func TestSQLiteLeavesNoHooksInThePool(t *testing.T) {
+	tier.SkipOnWindows(t, "an open file can't be moved or removed")
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "shop.db")
 	app, err := sql.Open("sqlite", path)

@@ -42,6 +42,24 @@ jobs:
       - name: Drop the builds that this run has not used
         run: find "$(go env GOCACHE)" -mindepth 2 -maxdepth 2 -mmin +150 -exec rm -r {} +
 
+  # These runners have no servers, so the tests that need one are skipped. make test-windows has the same packages.
+  platforms:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [windows-latest, macos-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+      - run: go run ./examples/quickstart
+      - run: go test -short -count 1 -timeout 30m ./store/sqlite/... ./once ./app ./cmd/countersign ./ops/command
+
   # govulncheck reads its database from the internet, so it is not a part of .ci/run.
   vulnerabilities:
     runs-on: ubuntu-latest

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/backend/builtin"
 	"github.com/countersign/countersign/internal/operating/connstring"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/postgres"
@@ -125,10 +126,13 @@ func TestSecretInJSONIsNoDatabase(t *testing.T) {
 	require.NoError(t, err)
 	assert.Empty(t, files)
 
-	require.NoError(t, os.Rename(migratedFile(t), plain))
-	code, _, errs := runCommand(t, "", "status", plain)
-	assert.Equal(t, exitError, code, "the file exists")
-	assert.Contains(t, errs, "is JSON with a password")
+	t.Run("the file exists", func(t *testing.T) {
+		tier.SkipOnWindows(t, "a file's name can't have quotes")
+		require.NoError(t, os.Rename(migratedFile(t), plain))
+		code, _, errs := runCommand(t, "", "status", plain)
+		assert.Equal(t, exitError, code)
+		assert.Contains(t, errs, "is JSON with a password")
+	})
 }
 
 func TestIDInJSONIsFound(t *testing.T) {
@@ -153,7 +157,7 @@ func TestBadCertificateFileIsNamed(t *testing.T) {
 	onPostgres := "postgres://ann:SECRET@" + address + "/shop?sslmode=verify-full&"
 	onMongo := "mongodb://ann:SECRET@" + address + "/shop?"
 	for dsn, cause := range map[string]string{
-		onPostgres + "sslrootcert=SECRET.pem":               "sslrootcert that can't be read: no such file",
+		onPostgres + "sslrootcert=SECRET.pem":               "sslrootcert that can't be read: " + noSuchFile(t),
 		onPostgres + "sslrootcert=SECRET.txt":               "sslrootcert that has no certificate",
 		onPostgres + "sslcert=SECRET.txt":                   "both sslcert and sslkey",
 		onPostgres + "sslcert=SECRET.txt&sslkey=SECRET.pem": "sslkey that can't be read",
@@ -161,7 +165,7 @@ func TestBadCertificateFileIsNamed(t *testing.T) {
 		onPostgres + "sslcert=SECRET.pem&sslkey=key.pem":    "sslcert that can't be read",
 		onPostgres + "sslcert=SECRET.txt&sslkey=key.pem":    "sslcert that has no certificate",
 		onPostgres + "service=shop&servicefile=SECRET.conf": "service file can't be read",
-		onMongo + "tlsCAFile=SECRET.pem":                    "can't be read: no such file",
+		onMongo + "tlsCAFile=SECRET.pem":                    "can't be read: " + noSuchFile(t),
 		onMongo + "tlsCAFile=SECRET.txt":                    "lacks a valid certificate",
 		onMongo + "tlsCertificateKeyFile=SECRET.txt":        "lacks a valid certificate",
 	} {

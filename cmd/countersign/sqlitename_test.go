@@ -1,7 +1,6 @@
 package main
 
 import (
-	"path/filepath"
 	"testing"
 
 	"github.com/countersign/countersign/internal/backend/builtin"
@@ -10,7 +9,7 @@ import (
 
 func TestSQLiteNameCanHaveParameters(t *testing.T) {
 	file := migratedFile(t)
-	for _, name := range []string{file + "?_txlock=immediate", "file://" + filepath.ToSlash(file)} {
+	for _, name := range []string{file + "?_txlock=immediate", "file://" + uriPath(file)} {
 		assert.Contains(t, succeed(t, "migrate", "-dry-run", name), "up to date")
 		assert.True(t, builtin.IsDatabase(name))
 	}

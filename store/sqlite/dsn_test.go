@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -50,8 +51,8 @@ func TestOpenTakesTheFileOfSQLOpen(t *testing.T) {
 		"file:my shop.db",
 		"file:my%20shop.db?cache=shared&mode=rwc#fragment",
 		"file:" + filepath.ToSlash(path) + "?mode=rw",
-		"file://" + filepath.ToSlash(path),
-		"file://localhost" + filepath.ToSlash(path) + "?immutable=0",
+		"file://" + uriPath(path),
+		"file://localhost" + uriPath(path) + "?immutable=0",
 	} {
 		app, err := sql.Open("sqlite", name)
 		require.NoError(t, err)
@@ -137,6 +138,7 @@ func TestOpenRefusesParametersThatItCannotFollow(t *testing.T) {
 
 // Earlier releases made such files.
 func TestFileWithParametersInItsNameStillOpens(t *testing.T) {
+	tier.SkipOnWindows(t, "a file's name can't have a question mark")
 	for _, name := range []string{"shop.db?_txlock=immediate", "shop.db?_journal=DELETE&unknown=1", "sqlite:shop.db"} {
 		moveHere(t, name)
 		execOn(t, "shop.db", "CREATE TABLE orders (id)")
@@ -148,6 +150,7 @@ func TestFileWithParametersInItsNameStillOpens(t *testing.T) {
 }
 
 func TestFolderCanHaveAQuestionMark(t *testing.T) {
+	tier.SkipOnWindows(t, "a file's name can't have a question mark")
 	t.Chdir(t.TempDir())
 	require.NoError(t, os.Mkdir("a?b=c", 0o700))
 	s, err := sqlite.Open(t.Context(), "a?b=c/shop", nil)

@@ -35,7 +35,7 @@ func (f *faults) around(query string, call func() error) error {
 func faultyDB(t testing.TB, path string, f *faults, pragmas ...string) *sql.DB {
 	t.Helper()
 	q := url.Values{"_pragma": append([]string{"busy_timeout(60000)"}, pragmas...)}
-	name := (&url.URL{Scheme: "file", Path: path, RawQuery: q.Encode()}).String()
+	name := (&url.URL{Scheme: "file", Path: uriPath(path), RawQuery: q.Encode()}).String()
 	plain, err := sql.Open("sqlite", name)
 	if err != nil {
 		t.Fatal(err)

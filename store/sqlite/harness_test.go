@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -135,13 +136,16 @@ func migratedFile(t storetest.T) string {
 // callersDB is a handle as a caller would open it. It is closed with the test.
 func callersDB(t storetest.T, path string) *sql.DB {
 	t.Helper()
-	db, err := sql.Open("sqlite", (&url.URL{Scheme: "file", Path: path, RawQuery: "_pragma=journal_mode(WAL)&_pragma=busy_timeout(60000)"}).String())
+	db, err := sql.Open("sqlite", (&url.URL{Scheme: "file", Path: uriPath(path), RawQuery: "_pragma=journal_mode(WAL)&_pragma=busy_timeout(60000)"}).String())
 	if err != nil {
 		t.Fatalf("open: %v", err)
 	}
 	t.Cleanup(func() { _ = db.Close() })
 	return db
 }
+
+// uriPath returns an absolute path as a file: URI has it, which on Windows is /C:/folder/shop.db.
+func uriPath(path string) string { return "/" + strings.TrimPrefix(filepath.ToSlash(path), "/") }
 
 // runMigrations does what those do who run the schema's steps themselves.
 func runMigrations(db *sql.DB, prefix string) error {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -45,12 +46,17 @@ func execOn(t *testing.T, path, query string) {
 
 func TestOpenTakesAnyPath(t *testing.T) {
 	for _, name := range []string{"plain.db", "a b.db", "50%.db", "what?mode=memory.db", "hash#1.db", "ümlaut.db", "%41.db", "a&b=c.db"} {
-		path := filepath.Join(t.TempDir(), name)
-		s, err := sqlite.Open(t.Context(), path, nil)
-		require.NoError(t, err, name)
-		require.NoError(t, s.Close())
-		_, err = os.Stat(path)
-		require.NoError(t, err, name)
+		t.Run(name, func(t *testing.T) {
+			if strings.Contains(name, "?") {
+				tier.SkipOnWindows(t, "a file's name can't have a question mark")
+			}
+			path := filepath.Join(t.TempDir(), name)
+			s, err := sqlite.Open(t.Context(), path, nil)
+			require.NoError(t, err)
+			require.NoError(t, s.Close())
+			_, err = os.Stat(path)
+			require.NoError(t, err)
+		})
 	}
 }
 

@@ -4,6 +4,7 @@ package tier
 
 import (
 	"os"
+	"runtime"
 	"strings"
 	"testing"
 )
@@ -25,6 +26,14 @@ func Thorough(t testing.TB) {
 	t.Helper()
 	if !IsThorough() {
 		t.Skip("rare: make thorough runs it")
+	}
+}
+
+// SkipOnWindows skips a test that can't apply on Windows, and so under make test-windows. why completes "on Windows, ".
+func SkipOnWindows(t testing.TB, why string) {
+	t.Helper()
+	if runtime.GOOS == "windows" {
+		t.Skip("on Windows, " + why)
 	}
 }
 
