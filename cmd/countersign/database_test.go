@@ -98,6 +98,8 @@ func TestArgumentsWinOverTheEnvironment(t *testing.T) {
 	code, _, errs = runCommand(t, "", "list", "second")
 	assert.Equal(t, exitError, code, "a single word is a job kind")
 	assert.Contains(t, errs, "if that file is the database, write ./second")
+	_, _, errs = runCommand(t, "", "list", "second", "typo")
+	assert.Contains(t, errs, "countersign find ./second typo", "a suggestion names it as a path")
 	t.Setenv(databaseVariable, "")
 	t.Setenv(commonVariable, "")
 	for _, name := range []string{"second", "jobs"} {

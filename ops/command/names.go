@@ -60,3 +60,6 @@ func isFilePath(arg string) bool {
 	info, err := os.Stat(arg)
 	return err == nil && info.Mode().IsRegular() && filepath.Base(arg) != arg
 }
+
+// isLocalFile reports whether a word without a folder names a file in the working directory.
+func isLocalFile(word string) bool { return filepath.Base(word) == word && isFilePath("./"+word) }
