@@ -20,7 +20,8 @@ import (
 // the flows that have started their children, and [Check] reports those.
 //
 // A repeated key holds the flow before any child starts. So do more keys than the round has room for, which is 9,999
-// at most. Each start is a commit, and All notices a failure only after the last one.
+// at most. Each start is a commit, and All notices a failure only after the last one. The results can have 64 MiB
+// together. Beyond that the flow is held, so let the children return references to large data.
 //
 // If WaitEach has stored the wait and a child has failed, All holds the flow. Use [Since] to move running flows from
 // one to the other.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -13,10 +14,12 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/require"
 )
 
@@ -188,4 +191,81 @@ func TestSignalThatIsTooLargeIsCalledASignal(t *testing.T) {
 	var limit *countersign.LimitError
 	require.ErrorAs(t, flow.NewSignal[string]("note").Send(t.Context(), w.db, to, largest+"x"), &limit)
 	require.Equal(t, "signal", limit.Field)
+}
+
+func returnLargestPart(*flow.Run, string) (string, error) { return largest, nil }
+
+func allParts(f *flow.Run, name string, count int) ([]string, error) {
+	keys := make([]int, count)
+	for i := range keys {
+		keys[i] = i
+	}
+	return flow.All(f, name, part, keys, strconv.Itoa)
+}
+
+func TestResultsOfChildrenHoldOnlyAFurtherChild(t *testing.T) {
+	tier.Slow(t)
+	w := newWorld(t)
+	ref := w.start()
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		_, _ = allParts(f, "parts", 17)
+		_, _ = flow.Step(f, "use", w.book("use"))
+		_, _ = settled.Await(f, "approval", 0)
+		_, err := part.StartChild(f, "further", "")
+		return "", err
+	}, returnLargestPart)
+	w.work(worker)
+	w.requireBooked("use")
+	require.NoError(t, settled.Send(t.Context(), w.db, ref, ""))
+	w.work(worker)
+	w.requireHeld(`"further"`, "16 MiB", "Continue")
+}
+
+func TestFanOutGoesOnAfterItsFirstChildrenHaveEnded(t *testing.T) {
+	tier.Slow(t)
+	w := newWorld(t)
+	w.start()
+	crashes := true
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		for i := range 18 {
+			if i == 17 && crashes {
+				panic("between two starts")
+			}
+			if _, err := part.StartChild(f, fmt.Sprint("part-", i), strconv.Itoa(i)); err != nil {
+				return "", err
+			}
+		}
+		return "started", nil
+	}, returnLargestPart)
+	w.work(worker)
+	crashes = false
+	w.work(worker, time.Hour)
+	w.requireResult("started")
+}
+
+func TestParentGetsNoResultsBeyondTheLimitOfAWait(t *testing.T) {
+	tier.Slow(t)
+	const fitting = flowstore.MaxChildBytes / occurrence.MaxPayloadBytes
+	w := newWorld(t)
+	w.start()
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		_ = w.charge(f, "pay")
+		_, err := allParts(f, "parts", fitting+2)
+		return "", err
+	}, returnLargestPart)
+	w.work(worker)
+	w.requireHeld("64 MiB", fmt.Sprintf(`"parts/%d"`, fitting), "return references")
+	stored := 0
+	for _, r := range w.job().Receipts {
+		stored += len(r.Response)
+	}
+	require.Less(t, stored, flowstore.MaxChildBytes+occurrence.MaxPayloadBytes)
+	violations, err := engine.Verify(t.Context(), w.db.Store, nil)
+	require.NoError(t, err)
+	require.Empty(t, violations)
+
+	w.cancel()
+	w.work(worker)
+	w.requireFailure(flow.ErrCancelled)
+	w.requireBooked("pay", "-pay")
 }

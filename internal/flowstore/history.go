@@ -53,6 +53,9 @@ type Head struct {
 	HasWaited     bool    `json:"waited,omitzero"`       // in this round
 	Warning       Warning `json:"warning,omitzero"`      // with which the flow is listed
 	IsSizeLogged  bool    `json:"size_logged,omitzero"`  // a run has warned that this round is large
+
+	// Copied is dropped by a release that doesn't know it, and then counts only the later results.
+	Copied CopiedResults `json:"copied,omitzero"`
 }
 
 // Size returns how much a round has stored, as far as the head knows it.
@@ -241,7 +244,14 @@ type Child struct {
 	Number    uint64 `json:"number"`
 	AwaitedIn uint64 `json:"awaited_in,omitzero"` // see [Waiting].Missing
 	IsLost    bool   `json:"lost,omitzero"`       // it was ended without undoing, so it will never have an outcome by itself
+
+	// IsOmitted says that the child has completed, and its result was beyond [MaxChildBytes]. IsLost is set too, so a
+	// release that doesn't know this field also holds the parent.
+	IsOmitted bool `json:"omitted,omitzero"`
 }
+
+// LacksResult reports whether the step's child has completed, and the step has got no copy of its result.
+func (s Step) LacksResult() bool { return s.Outcome == nil && s.Child != nil && s.Child.IsOmitted }
 
 // HasSucceeded reports whether the step has a result.
 func (s Step) HasSucceeded() bool { return s.Outcome != nil && s.Outcome.Failure == nil }

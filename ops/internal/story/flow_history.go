@@ -135,6 +135,8 @@ func (h *history) unread() map[int]bool {
 func (h *history) stateOfChild(s flowstore.Step) string {
 	child, isKnown := h.children[s.Key()]
 	switch {
+	case s.Child.IsOmitted:
+		return "completed, with no room for its result"
 	case s.Child.IsLost:
 		return "ended without undoing"
 	case !isKnown:

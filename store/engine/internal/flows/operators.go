@@ -94,14 +94,8 @@ func (c Change) decide(b *batch) error {
 // loseChild tells the parent of an aborted flow that it will get no outcome.
 func (b *batch) loseChild(child *openFlow) {
 	b.wakeDamagedParent(child)
-	parent, step := b.parentOf(child)
-	if parent == nil {
-		return
-	}
-	step.Child.IsLost = true
-	b.putStep(parent, step)
-	if parent.awaits(step) != nil {
-		b.wake(parent)
+	if parent, step := b.parentOf(child); parent != nil {
+		b.markLost(parent, step)
 	}
 }
 
