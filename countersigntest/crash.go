@@ -15,6 +15,8 @@ import (
 //   - a lost answer of a Step or a Call;
 //   - a crash after a Call was recorded, before it was made.
 //
+// It also crashes after each handler of a flow's OnGiveUp has returned, so that the handler runs again.
+//
 // The test fails at the first run in which a call is repeated or skipped, or whose steps, ends or books are not those of the run without
 // faults. The message names the fault, the step and the difference. There are at most four runs for each step.
 //
@@ -57,7 +59,7 @@ type flowFault struct {
 	call int
 }
 
-// A place is a step, the end of a round, or the end of a flow. It is the same in all runs.
+// A place is a step, the end of a round, the end of a flow, or its clean-up. It is the same in all runs.
 type place struct {
 	flow  string // see [flowNames]
 	round int
@@ -75,6 +77,8 @@ func (p place) String() string {
 		return "the end of " + p.flow
 	case flowstore.ContinuedName:
 		return fmt.Sprintf("the end of round %d of %s", p.round, p.flow)
+	case flowstore.CleanUpName:
+		return "the OnGiveUp of " + p.flow
 	}
 	return describeStep(p.round, p.step) + " of " + p.flow
 }
@@ -112,6 +116,8 @@ func (f flowFault) advice() string {
 	switch {
 	case f.moment == beforeStep, f.moment == beforeEnd:
 		return "The handler runs again after a crash. It must have no effect outside of its steps, and depend only on its input and their outcomes."
+	case f.step == flowstore.CleanUpName:
+		return "The handler of OnGiveUp runs again after a crash. Make it safe to repeat, or send job.GlobalID as its idempotency key."
 	case f.kind == flowstore.KindTx:
 		return "The function of a Tx runs again after a crash. It must write only through its tx, and leave other systems to Step and Call."
 	case f.kind == flowstore.KindStep:

@@ -28,11 +28,14 @@ func (r *crashRun) recoverFlow() {
 	victim := store.read(ref)
 	step, isStored := victim.find(r.tracker.fault.isAt)
 	switch {
+	case r.tracker.fault.step == flowstore.CleanUpName:
+		read := occurrence.ReadOccurrence{Scope: victim.Scope, ID: flowstore.CleanUpOf(victim.Occurrence)}
+		cleanUp, err := store.db.ReadOccurrence(r.ctx, read)
+		store.must("read the clean-up of a flow", err)
+		r.endLease(store, cleanUp)
 	case victim.State == occurrence.InProgress:
 		r.replayLater(victim)
-		lease := occurrence.Lease{ID: victim.ID, Epoch: victim.Epoch}
-		_, err := store.db.ReleaseOccurrence(r.ctx, occurrence.ReleaseOccurrence{Scope: victim.Scope, Lease: lease})
-		store.must("end the lease of the crashed worker", err)
+		r.endLease(store, victim.Occurrence)
 	case !isStored, step.Outcome != nil, !victim.HeldSince.IsZero():
 		r.tracker.endRecovery()
 	case step.IsInDoubt():
@@ -42,6 +45,13 @@ func (r *crashRun) recoverFlow() {
 		_, err := store.db.WakeOccurrence(r.ctx, occurrence.WakeOccurrence{Scope: victim.Scope, ID: victim.ID})
 		store.must("wake a flow", err)
 	}
+}
+
+func (r *crashRun) endLease(store flowStore, job occurrence.Occurrence) {
+	r.Helper()
+	lease := occurrence.Lease{ID: job.ID, Epoch: job.Epoch}
+	_, err := store.db.ReleaseOccurrence(r.ctx, occurrence.ReleaseOccurrence{Scope: job.Scope, Lease: lease})
+	store.must("end the lease of the crashed worker", err)
 }
 
 // replayLater fails the test if the handler would not match the flow's history after a long outage. It runs no step.

@@ -443,3 +443,33 @@ func TestCrashFlowsFindsATxThatUsesTheOuterHandle(t *testing.T) {
 	assert.Contains(t, failed, `a crash after step "reserve"`)
 	assert.Contains(t, failed, "missing: books = 1\n\textra:   books = 2")
 }
+
+func TestCrashFlowsRepeatsACleanUp(t *testing.T) {
+	stay := flow.Define[string, string]("stay", flow.Options{GivesUp: true})
+	deploy := func(isSafe bool) func(w *world) {
+		return func(w *world) {
+			w.deploy(func(*flow.Run, string) (string, error) { return "", nil })
+			stay.Handle(w.worker, func(*flow.Run, string) (string, error) { return "", errDeclined })
+			stay.OnGiveUp(w.worker, func(ctx context.Context, _ string, job occurrence.Claimed, _ error) error {
+				free := w.bank.book("free")
+				if isSafe {
+					free = w.bank.bookOnce("free")
+				}
+				_, err := free(ctx, job.GlobalID)
+				return err
+			})
+			ref, err := stay.Start(t.Context(), w.db, "", nil)
+			require.NoError(t, err)
+			require.NoError(t, ref.Cancel(t.Context(), w.db, ""))
+			_, err = stay.Start(t.Context(), w.db, "", &occurrence.RecordOptions{ID: "declined"})
+			require.NoError(t, err)
+		}
+	}
+	failed, runs := crash(t, deploy(true))
+	assert.Empty(t, failed)
+	assert.Equal(t, 2+2+2, runs, "no fault, the ends of two flows that run, and two clean-ups")
+
+	failed, _ = crash(t, deploy(false))
+	assert.Contains(t, failed, `a crash after the OnGiveUp of flow "stay"`)
+	assert.Contains(t, failed, "the books differ")
+}

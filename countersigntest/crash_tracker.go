@@ -270,6 +270,8 @@ func momentsOf(at place, step *trackedStep) []moment {
 	switch {
 	case at.isEnd():
 		return []moment{beforeEnd}
+	case at.step == flowstore.CleanUpName: // a crash before it has nothing to repeat
+		return []moment{afterFunction}
 	case step.calls == 0:
 		return []moment{beforeStep}
 	case step.kind == flowstore.KindCall:

@@ -54,7 +54,7 @@ func (s *step) performChild(d untypedFlow, input any) (untypedChild, error) {
 	}
 	if s.isStored() {
 		s.noteInput(text)
-	} else if err := s.startNewChild(text, cmp.Or(problem, f.checkTenantFor(d))); err != nil {
+	} else if err := s.startNewChild(d, text, cmp.Or(problem, f.checkTenantFor(d))); err != nil {
 		return untypedChild{}, err
 	}
 	f.match(s.Name)
@@ -98,7 +98,7 @@ func undoOfChild(undo untypedFlow) Option {
 		}
 		u.limitKey = cmp.Or(ownKey, u.limitKey) // or else that of the child which it undoes
 		u.Of = undo.name
-		if err := u.startChild(text); err != nil {
+		if err := u.startChild(undo, text); err != nil {
 			return err
 		}
 		return f.awaitChildren([]string{u.Name}, "the child that is "+u.String())
@@ -126,7 +126,7 @@ func (s *step) sumOf(input []byte) string {
 }
 
 // startNewChild starts the child of a step that is not stored. problem is why its input can't be.
-func (s *step) startNewChild(input []byte, problem error) error {
+func (s *step) startNewChild(kind untypedFlow, input []byte, problem error) error {
 	f := s.run
 	if err := s.admitForward(); err != nil {
 		return err
@@ -141,10 +141,10 @@ func (s *step) startNewChild(input []byte, problem error) error {
 	if err := s.admit(); err != nil {
 		return err
 	}
-	return s.startChild(input)
+	return s.startChild(kind, input)
 }
 
-func (s *step) startChild(input []byte) error {
+func (s *step) startChild(kind untypedFlow, input []byte) error {
 	f := s.run
 	trigger := jobstep.FlowTrigger(s.Of)
 	record := occurrence.Record{Trigger: trigger, IdempotencyID: s.child().ID, Payload: input, OrderKey: s.orderKey, LimitKey: s.limitKey}
@@ -153,6 +153,11 @@ func (s *step) startChild(input []byte) error {
 	}
 	if err := s.checkOrderKey(trigger); err != nil {
 		return err
+	}
+	if kind.options.GivesUp { // the child can be cancelled before its first run
+		if err := f.declareCleanUp(f.live.ctx, kind.name); err != nil {
+			return f.suspend(interrupted(err))
+		}
 	}
 	stored := s.Step
 	start := &flowstore.Start{Input: input, OrderKey: s.orderKey, LimitKey: s.limitKey, Label: s.run.live.job.Label}

@@ -34,3 +34,28 @@ func ExampleRef_Cancel() {
 	// true
 	// 10 in stock
 }
+
+// A request has taken a room, and has started a flow. The room is freed even if the flow never runs.
+func ExampleFlow_OnGiveUp() {
+	ctx := context.Background()
+	db, remove := openShop(ctx)
+	defer remove()
+	worker := newQuietWorker(db)
+	type Booking struct{ ID, Room string }
+	freeRoom := func(_ context.Context, room, booking string) error {
+		fmt.Println("room", room, "is free of", booking)
+		return nil
+	}
+
+	stay := flow.Define[Booking, struct{}]("stay", flow.Options{GivesUp: true})
+	stay.OnGiveUp(worker, func(ctx context.Context, b Booking, _ occurrence.Claimed, _ error) error {
+		return freeRoom(ctx, b.Room, b.ID) // does nothing unless this booking still has the room
+	})
+
+	ref, err := stay.Start(ctx, db, Booking{ID: "booking-1", Room: "12"}, nil)
+	panicOn(err)
+	panicOn(ref.Cancel(ctx, db, "the guest has changed their plans"))
+	runDueFlows(ctx, worker)
+	// Output:
+	// room 12 is free of booking-1
+}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/occurrence"
 )
 
 // HeadName is the name in the key of a head's receipt, and of each other one that a flow has only once.
@@ -160,6 +161,22 @@ func (c Cancellation) End() *End {
 		text += ": " + c.Reason
 	}
 	return &End{State: Cancelled, Outcome: Outcome{Failure: &Failure{Text: text, Names: []string{NameCancelled}}}}
+}
+
+// A CleanUp is the payload of the job that follows a flow which has failed or was cancelled. It has copies, so it
+// outlasts the flow's retention.
+type CleanUp struct {
+	FlowID string          `json:"flow_id"`
+	Cause  Failure         `json:"cause"`
+	Input  json.RawMessage `json:"input,omitzero"` // of the first round; nil if it leaves no room for the rest
+}
+
+// CleanUpName is the name under which tests see a clean-up among the steps of its flow. It is not stored.
+const CleanUpName = ReservedPrefix + "clean-up"
+
+// CleanUpOf returns the id of the job that cleans up after the job of a flow, if there is one.
+func CleanUpOf(flow occurrence.Occurrence) string {
+	return occurrence.ID(flow.Scope, jobstep.CleanUpTrigger(flow.Trigger), jobstep.CleanUpID(flow.ID, flow.Number))
 }
 
 // A Kind is a kind of step.

@@ -15,7 +15,7 @@ func CheckRecordable(trigger, id string) error {
 	if _, _, isChild := ParseChildID(id); isChild {
 		return &countersign.MalformedError{Field: "idempotency id", Reason: "is that of a flow's child: choose another one"}
 	}
-	if strings.HasSuffix(trigger, GiveUpSuffix) {
+	if strings.HasSuffix(trigger, GiveUpSuffix) || IsCleanUp(trigger) {
 		return &countersign.MalformedError{Field: "trigger", Reason: "is that of compensations, which only the store records: choose another name"}
 	}
 	return nil

@@ -5,7 +5,8 @@
 //   - Each change of a history is made under the lock of its job's row. So a flow can't begin to wait beside a signal, a cancellation
 //     or the end of a child: whichever comes second sees the first.
 //   - A child ends in the transaction that gives its parent a copy of the outcome. A parent that still has no copy of a child whose
-//     job has ended knows that the child was ended without undoing.
+//     job has ended knows that the child was ended without undoing, unless the step says that its result was omitted.
+//   - A flow that fails or is cancelled gets its clean-up in the same transaction: see [batch.newCleanUps].
 //   - A flow that ends with unread signals is listed in the same transaction: see unread.go.
 //   - The work of a request does not grow with the history. That of the current round is read only for a user's cancellation, for
 //     operators, for a signal that a wait closes, for the timeout of that wait, for an overlooked signal, at the end of a round, and at

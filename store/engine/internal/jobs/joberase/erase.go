@@ -21,19 +21,21 @@ import (
 // erasedReasons replace those of a receipt, because a refusal must have one.
 var erasedReasons = []string{"erased"}
 
-// Erase erases a job, or a flow with its descendants. The caller has checked the request.
+// Erase erases a job, or a flow with its descendants and their clean-ups. The caller has checked the request.
 func Erase(ctx context.Context, h *txn.Handle, req occurrence.EraseOccurrence) (occurrence.Settled, error) {
 	return erase(ctx, h, request{EraseOccurrence: req, isAudited: true})
 }
 
-// EraseUnaudited is [Erase] for a caller that writes the audit log itself, so that no entry names the job.
+// EraseUnaudited is [Erase] for a caller that writes the audit log itself, so that no entry names the job. It
+// leaves the clean-ups of flows, which have their own labels, because the erasure of a data subject waits for them.
 func EraseUnaudited(ctx context.Context, h *txn.Handle, req occurrence.EraseOccurrence) (occurrence.Settled, error) {
-	return erase(ctx, h, request{EraseOccurrence: req})
+	return erase(ctx, h, request{EraseOccurrence: req, sparesCleanUps: true})
 }
 
 type request struct {
 	occurrence.EraseOccurrence
-	isAudited bool
+	isAudited      bool
+	sparesCleanUps bool
 }
 
 func erase(ctx context.Context, h *txn.Handle, req request) (occurrence.Settled, error) {
