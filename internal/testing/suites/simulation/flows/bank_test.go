@@ -21,6 +21,9 @@ const indexLag = 5 * time.Minute
 
 var errTimeout = errors.New("simulation: no answer")
 
+// holdText is in each error that a function passes to flow.Hold.
+const holdText = "simulation: a bug"
+
 // A bank is all the systems outside. It recognises the key of a Step, and makes a Call as often as it is asked to.
 type bank struct {
 	accepted   map[string]bool // by key; false if a Step was declined
@@ -65,6 +68,9 @@ func (req request) begin() {
 	w := r.world
 	w.latest = req.statement.id
 	r.beginFunction(req.step, req.isUndo())
+	if since, isStuck := r.round.stuckSince[req.step]; isStuck && r.claimedAt.After(since) {
+		w.fail("%q of %s runs again, though it has held its flow and nobody has retried that", req.step, r.round)
+	}
 	if req.isUndo() {
 		if r.round != b.current() {
 			w.fail("%q of %s runs after the end of that round", req.step, r.round)
@@ -117,7 +123,19 @@ func (req request) write(tx *userTx) error {
 	case declined:
 		return fmt.Errorf("the rows forbid it: %w", errDeclined)
 	}
-	return errTimeout
+	return req.failure()
+}
+
+// failure returns an error that does not say whether the request has had its effect. It needs the world's lock.
+func (req request) failure() error {
+	r := req.run
+	if !r.world.usesHold || r.world.turns%2 == 0 || r.isDead {
+		return errTimeout
+	}
+	if req.statement.kind != callKind { // there, it is an ordinary error
+		r.heldIn = req.step
+	}
+	return flow.Hold(fmt.Errorf("%s: %w", holdText, errDeclined)) // it hides that final error
 }
 
 // writeAndCancel is write for a step, which may also cancel its own flow.
@@ -183,7 +201,7 @@ func (req request) send(ctx context.Context, key string) error {
 	w.show("%s sends %q of %s: %s", r.name, req.step, r.round, a)
 	switch {
 	case r.isDead, a == unheard:
-		return errTimeout
+		return req.failure()
 	case a == busy && ctx.Err() != nil:
 		return ctx.Err()
 	case a == busy:
@@ -198,7 +216,7 @@ func (req request) send(ctx context.Context, key string) error {
 		r.kill()
 		return errTimeout
 	case a == unanswered:
-		return errTimeout
+		return req.failure()
 	case a == panicked:
 		panic("the answer can't be read")
 	case !isAccepted:

@@ -56,7 +56,8 @@ type roundBooks struct {
 	isDecided map[string]bool      // the waits whose stored outcomes were audited
 	closers   map[string]int       // the statements whose AwaitOnly has had an outcome, by the name of the signal
 
-	retriedFailures map[string]int // how many failed attempts of each step an operator's retries have forgiven
+	stuckSince      map[string]time.Time // when a step was seen to need a retry, since the last retry of any flow
+	retriedFailures map[string]int       // how many failed attempts of each step an operator's retries have forgiven
 
 	firstRunAt  time.Time
 	firstUndoAt time.Time // when the function of an undo has first begun
@@ -85,6 +86,7 @@ func (b *flowBooks) beginRound() {
 		effects: map[string]*effect{}, byStep: map[string]*effect{}, keys: map[string]string{},
 		outcomes: map[string]string{}, reachedAt: map[string]time.Time{}, deadlines: map[string]time.Time{}, cutShort: map[string]bool{},
 		hasFailed: map[string]bool{}, isDecided: map[string]bool{}, closers: map[string]int{}, retriedFailures: map[string]int{},
+		stuckSince: map[string]time.Time{},
 	})
 }
 

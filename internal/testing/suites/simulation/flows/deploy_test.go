@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/flowstore"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -156,6 +157,7 @@ type claim struct {
 	claimedAt  time.Time
 	functions  int    // of steps, undos and look-ups that have begun
 	hasNested  bool   // an undo has asked for a step
+	heldIn     string // the Step, Tx or undo whose function has returned flow.Hold
 	isMismatch bool   // the run has ended because its code does not match
 	lastStep   string // the one step whose function has begun since the worker was told to stop
 }
@@ -164,6 +166,10 @@ type claim struct {
 func (p *process) watch(next occurrence.Handler) occurrence.Handler {
 	w := p.world
 	return func(ctx context.Context, job occurrence.Claimed) error {
+		if jobstep.IsCleanUp(job.Trigger) {
+			w.locked(func() { w.claims++ })
+			return next(ctx, job)
+		}
 		c := &claim{id: job.IdempotencyID, claimedAt: w.Now()}
 		var isCompared bool
 		var transactions int
@@ -186,6 +192,9 @@ func (p *process) watch(next occurrence.Handler) occurrence.Handler {
 			c.isMismatch = strings.Contains(fmt.Sprint(err), "does not match")
 			if c.hasNested && !strings.Contains(fmt.Sprint(err), "nest") {
 				w.fail("an undo of %s has asked for a step, and the run ends with: %v", job.IdempotencyID, err)
+			}
+			if c.heldIn != "" && strings.Contains(fmt.Sprint(err), holdText) && !strings.Contains(fmt.Sprint(err), "is held") {
+				w.fail("%q of %s has returned Hold, and the run ends with: %v", c.heldIn, job.IdempotencyID, err)
 			}
 			if isCompared {
 				w.compareRun(job, predicted, c, p.transactions > transactions, err)

@@ -19,6 +19,8 @@
 //   - Signals are taken once and in their order through all rounds. Only overlooked ones vanish, and only by a dismissal.
 //   - What came first wins a First, and no flow sleeps through a source.
 //   - The status never moves back, and never comes from a run that is suspended or does not match.
+//   - A flow with GivesUp gets one clean-up, in the commit in which it fails or is cancelled, and none otherwise.
+//   - A step that has returned flow.Hold gets no outcome from that, and runs again only after an operator's retry.
 //   - Each run sees the same outcomes, and does what flow.Check has said.
 //
 // Time is virtual, and one goroutine decides who goes on next. So a seed that fails repeats exactly:

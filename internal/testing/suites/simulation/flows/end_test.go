@@ -33,6 +33,7 @@ func (w *world) checkEnd() {
 		if b.wasAwaited && b.hasSucceededForParent != (end.err == nil) {
 			w.fail("%s has ended with the error %v, and its parent was told otherwise", b.key, end.err)
 		}
+		w.checkCleanUp(b, end.err)
 		_, hasNoResult := errors.AsType[*flow.NoResultError](end.err)
 		switch {
 		case b.isAborted && hasNoResult:

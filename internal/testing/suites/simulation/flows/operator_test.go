@@ -136,6 +136,9 @@ func (w *world) retry(b *flowBooks, history flowstore.History) {
 
 // noteRetry compares the failed attempts of the open steps with those that earlier retries have seen. history is from before the retry.
 func (w *world) noteRetry(b *flowBooks, history flowstore.History) {
+	for _, other := range w.flows { // a retry also reaches the flows that b waits for
+		clear(other.current().stuckSince)
+	}
 	for _, step := range history.Steps {
 		if step.Outcome != nil || step.Retries != history.Retries {
 			continue

@@ -57,9 +57,13 @@ func (p *process) open(db driver.Driver) {
 	p.Store = engine.New(db, engine.Options{BusyTimeout: time.Hour})
 	o := occurrence.WorkerOptions{ID: p.name, Logger: silent, Middleware: []func(occurrence.Handler) occurrence.Handler{p.watch}}
 	p.worker = occurrence.NewWorker(p, queue, o)
-	for r, definition := range definitions {
-		if p.code.handlers[r] != nil {
-			definition.Handle(p.worker, p.handler(role(r)))
+	for r := range roles {
+		if p.code.handlers[r] == nil {
+			continue
+		}
+		p.world.definitionOf(r).Handle(p.worker, p.handler(r))
+		if p.world.givesUp {
+			p.world.definitionOf(r).OnGiveUp(p.worker, p.cleanUp)
 		}
 	}
 }

@@ -80,6 +80,12 @@ var rules = []rule{
 	{27, "undoing cancels the children", engineFolder + "cancel.go", "b.cancel(child, c)", "if !OUT { $0 }"},
 	{27, "undoing waits for the children", "flow/end.go", "unfinished := f.unfinishedChildren()", "$0; if OUT { unfinished = nil }"},
 
+	// Hold, and clean-ups.
+	{0, "Hold holds the flow at once", "flow/step.go", "case isHold(err) &&", "case !OUT && isHold(err) &&"},
+	{0, "a step that has held its flow waits for a retry", "flow/step.go", "return s.IsStuck ||", "return s.IsStuck && !OUT ||"},
+	{0, "a bad end records a clean-up", engineFolder + "release.go", "b.givenUp = append(b.givenUp, f)", "if !OUT { $0 }"},
+	{0, "only a kind with GivesUp gets a clean-up", engineFolder + "clean_up.go", "return !isDeclared[keyOf(f)]", "$0 && !OUT"},
+
 	// Signals.
 	{1, "unread signals are listed", engineFolder + "unread.go", "b.writeUnreadEntry(f, len(signals))", "if !OUT { $0 }"},
 	{1, "a signal can be declared as one that may be left unread", "flow/signal.go", "g.mayBeUnread = true", "g.mayBeUnread = !OUT"},

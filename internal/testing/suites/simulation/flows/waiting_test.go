@@ -44,6 +44,12 @@ func (w *world) checkWaiting(b *flowBooks, history flowstore.History) {
 		w.fail("%s waits for %v, and does not say for what", b.key, left)
 	}
 
+	for _, step := range history.Steps {
+		if isHeld && step.IsStuck && step.Outcome == nil && step.Retries == history.Retries {
+			b.current().stuckSince[step.Name] = w.Now()
+		}
+	}
+
 	wait := currentWait(job, history)
 	switch {
 	case wait == nil:

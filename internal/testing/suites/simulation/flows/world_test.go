@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
@@ -36,6 +37,9 @@ type world struct {
 	hasJustLost bool // the last turn has lost a request or a reply
 	isPoisoned  bool // each function kills its process, until an operator has seen that
 
+	givesUp  bool // all flows have GivesUp
+	usesHold bool // functions return some of their errors through flow.Hold
+
 	versions []version
 	deployed version
 	checkers map[build]*process
@@ -43,12 +47,15 @@ type world struct {
 	running sync.WaitGroup
 	flows   []*flowBooks // that were listed, in the order of their jobs
 
+	cleanUps []occurrence.Occurrence // as they were listed last
+
 	mu           sync.Mutex
 	processes    []*process
 	waiters      []*waiter
 	bank         bank
 	books        map[string]*flowBooks
-	latest       int // the id of the statement whose function has begun last
+	cleaned      map[countersign.Subject][]cleanUpCall // by the flow's job
+	latest       int                                   // the id of the statement whose function has begun last
 	claims       int
 	claimsBefore int  // as of the last time that a worker was started for a flow that was due; -1 after time has passed
 	hasCommitted bool // a process, since the last audit
@@ -115,6 +122,10 @@ func newWorld(ctx context.Context, seed uint64, show func(string)) *world {
 	}
 	w.calmFrom = 10 + w.IntN(40*int(w.deepest+1)+20*(w.rounds[order]-1))
 	w.isPoisoned = w.oneIn(200)
+	options := rand.New(rand.NewPCG(seed, 1)) // a source of their own, so that the other histories keep their seeds
+	w.givesUp = options.IntN(4) == 0 && !w.isPoisoned
+	w.usesHold = options.IntN(4) == 0
+	w.cleaned = map[countersign.Subject][]cleanUpCall{}
 	w.addVersion(w.firstVersion())
 	return w
 }
@@ -136,7 +147,7 @@ func (w *world) startOrders() {
 		orderKey = "customer"
 	}
 	for _, key := range keys {
-		_, err := definitions[order].Start(w.ctx, w.db, note{Flow: key}, &occurrence.RecordOptions{ID: key, OrderKey: orderKey})
+		_, err := w.definitionOf(order).Start(w.ctx, w.db, note{Flow: key}, &occurrence.RecordOptions{ID: key, OrderKey: orderKey})
 		w.must(err)
 	}
 }
@@ -174,11 +185,12 @@ func (w *world) run() {
 // moveOn does what is needed when no process can go on. It returns false if nothing is left to do.
 func (w *world) moveOn() bool {
 	unfinished := w.listUnfinished()
-	if len(unfinished) == 0 && len(w.waiters) == 0 && len(w.bank.late) == 0 {
+	hasCleanUp, isCleanUpDue := w.tendCleanUps()
+	if len(unfinished) == 0 && !hasCleanUp && len(w.waiters) == 0 && len(w.bank.late) == 0 {
 		return false
 	}
 	hasFoundNothing := w.claims == w.claimsBefore // as behind an order key
-	if slices.ContainsFunc(unfinished, w.isDue) && !hasFoundNothing {
+	if (isCleanUpDue || slices.ContainsFunc(unfinished, w.isDue)) && !hasFoundNothing {
 		w.claimsBefore = w.claims
 		w.startWorker()
 		return true
@@ -268,7 +280,12 @@ func (w *world) endProcesses() {
 func (w *world) listUnfinished() (unfinished []*flowBooks) {
 	page, err := w.db.ListOccurrences(w.ctx, occurrence.ListOccurrences{Scope: queue})
 	w.must(err)
+	w.cleanUps = nil
 	for _, job := range page.Occurrences {
+		if jobstep.IsCleanUp(job.Trigger) {
+			w.cleanUps = append(w.cleanUps, job)
+			continue
+		}
 		at := slices.IndexFunc(w.flows, func(b *flowBooks) bool { return b.job.ID == job.ID })
 		if at < 0 {
 			at = len(w.flows)
