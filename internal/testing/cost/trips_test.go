@@ -197,8 +197,9 @@ func (p *process) inOneBatch(t *testing.T, n int, request func(ctx context.Conte
 	<-hasQueued
 }
 
-// The labels of an owner are read with its lock, and written with its events.
-func TestSubjectAndTenantCostACommandNoRoundTrip(t *testing.T) {
+// The labels of an owner are written with its events. A machine that declares them also reads them with the owner's
+// lock, so its later commands can't do without that read.
+func TestSubjectAndTenantCostACommandAtMostOneRoundTrip(t *testing.T) {
 	onBothServers(t, func(t *testing.T, newDeployment func(*testing.T) deployment) {
 		d := newDeployment(t)
 		db := d.Open()
@@ -228,7 +229,8 @@ func TestSubjectAndTenantCostACommandNoRoundTrip(t *testing.T) {
 		for _, isFirst := range []bool{true, false} {
 			without, created, own := tripsOf(t.Context(), plain, isFirst), tripsOf(labelled, plain, isFirst), tripsOf(labelled, declared, isFirst)
 			t.Logf("first command: %t; %d round trips without a label, %d with one in the context, %d with a declared one", isFirst, without, created, own)
-			assert.LessOrEqual(t, max(created, own), without)
+			assert.LessOrEqual(t, created, without)
+			assert.LessOrEqual(t, own, without+1)
 		}
 	})
 }
