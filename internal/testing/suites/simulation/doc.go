@@ -15,7 +15,7 @@
 // those that were due before it, and a worker serves its kinds that share a limit round-robin.
 //
 // Another one in 32 erases a tenant whose jobs, flows and outbox messages keep causing others, beside a neighbour who must lose nothing.
-// Half of those erase the data subject that all this work has inherited instead.
+// The tenant also has an owner and a schedule. Half of those erase the data subject of all this work instead.
 //
 // A third one in 32 has programs that commit rows to new_jobs late, and several workers that take them. Each committed row must
 // become exactly one job or dead letter, and the jobs of a transaction must run in its order.

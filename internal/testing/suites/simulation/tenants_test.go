@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/durable"
 )
 
 // hasTenants reports whether the history is that of a tenant's erasure. It has nothing else.
@@ -60,6 +61,17 @@ var (
 	mailOfTenant   = occurrence.Define[tenantSale]("mail", tenantOptions)
 	payoutOfTenant = flow.Define[tenantSale, string]("payout", flow.Options{Timeout: lease})
 
+	// Each tenant has one account, which its sales command. Its id survives the erasure, so it is not the tenant's name.
+	accountIDs      = map[string]string{leavingTenant: "account-1", stayingTenant: "account-2"}
+	accountOfTenant = durable.Machine[int, tenantSale, tenantSale]{
+		Version: 1, PerTenant: true,
+		DataSubject: func(_ string, s tenantSale) string { return s.Tenant + "/customer" },
+		Apply:       func(sales int, _ tenantSale) int { return sales + 1 },
+		Decide: func(_ int, s tenantSale) (durable.Decision[tenantSale], error) {
+			return durable.Decision[tenantSale]{Events: []tenantSale{s}}, nil
+		},
+	}
+
 	kindsOfEffects = []string{"sold", "noticed", "mail", "transfer"}
 )
 
@@ -81,6 +93,10 @@ func (w *world) runTenants(ctx context.Context) {
 		if _, err := saleOfTenant.Record(b.withSubject(ctx, tenant), w.db, first, first.inQueue()); err != nil {
 			w.fail("%v", err)
 		}
+	}
+	digest := &occurrence.ScheduleOptions{Scope: seller(leavingTenant), DataSubject: leavingTenant + "/customer"}
+	if err := mailOfTenant.Schedule(ctx, w.db, "@every 5s", tenantSale{Tenant: leavingTenant}, digest); err != nil {
+		w.fail("%v", err)
 	}
 	var runners sync.WaitGroup
 	for _, live := range []func(context.Context){b.work, b.work, b.relay} {
@@ -156,6 +172,10 @@ func (b *tenantBooks) work(ctx context.Context) {
 	}
 	occurrence.HandleTx(saleOfTenant, worker, p, func(ctx context.Context, tx *userTx, s tenantSale, _ occurrence.Claimed) error {
 		if err := passOn(ctx, tx, s, "sold", noticeOfTenant); err != nil {
+			return err
+		}
+		account := durable.NewHost(tx, accountOfTenant, &durable.HostOptions{Create: true})
+		if _, err := account.Handle(ctx, durable.Grant{Owner: accountIDs[s.Tenant]}, durable.Inbox{ID: fmt.Sprint(s.Number)}, s); err != nil {
 			return err
 		}
 		_, err := payoutOfTenant.Start(ctx, tx, s, s.inQueue())
@@ -248,7 +268,7 @@ func (b *tenantBooks) checkStore(ctx context.Context) {
 	}
 	for line := range strings.Lines(export.String()) {
 		keepsName := strings.Contains(line, `"table":"queues"`) || strings.Contains(line, `"table":"acts"`)
-		isLeft := !keepsName && strings.Contains(strings.ReplaceAll(line, stayingTenant, ""), leavingTenant)
+		isLeft := !keepsName && strings.Contains(strings.ReplaceAll(line, stayingTenant, ""), leavingTenant) || hasLeavingPayload(line)
 		if b.erasesSubject() { // the namespace stays
 			isLeft = hasLeavingPayload(line) || strings.Contains(line, datasubject.Hash(leavingTenant+"/customer")) && !keepsName
 		}
@@ -256,12 +276,15 @@ func (b *tenantBooks) checkStore(ctx context.Context) {
 			b.fail("the erasure has left %s", line)
 		}
 	}
+	if closing, err := b.db.ReadClosing(ctx, accountIDs[stayingTenant]); err != nil || closing.Operator != "" {
+		b.fail("the neighbour's account is closed: %+v, %v", closing, err)
+	}
 	if violations, err := engine.Verify(ctx, b.db.Store, nil); err != nil || len(violations) > 0 {
 		b.fail("verify: %+v, %v", violations, err)
 	}
 }
 
-// hasLeavingPayload reports whether a line of an export has the payload of a job or a message of the leaving tenant, in base64.
+// hasLeavingPayload reports whether a line of an export has the payload of a job, a message or an event of the leaving tenant, in base64.
 func hasLeavingPayload(line string) bool {
 	for text := range strings.SplitSeq(line, `"`) {
 		payload, _ := base64.StdEncoding.DecodeString(text) // most texts are none
