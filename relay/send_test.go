@@ -124,6 +124,22 @@ func TestSendRepeatsALostCommitAndStoresOnce(t *testing.T) {
 	assert.Len(t, claimOne(t, db).Publications, 1)
 }
 
+func TestMessageBelongsToTheTenantOfItsRequest(t *testing.T) {
+	db := memory.New()
+	send := func(tenant string) error {
+		ctx := countersign.WithTenant(t.Context(), countersign.Namespace{EventStore: "shop", Name: tenant})
+		return relay.Send(ctx, db, message("a", "1"))
+	}
+	for _, invalid := range []string{"a\x00", "\xff", strings.Repeat("x", countersign.MaxIdentityBytes+1)} {
+		assert.ErrorIs(t, send(invalid), countersign.ErrMalformed)
+	}
+	require.NoError(t, send("acme"))
+	sent, err := db.ListEffects(t.Context(), relay.ListEffects{Owner: claimOne(t, db).Owner})
+	require.NoError(t, err)
+	require.Len(t, sent, 1)
+	assert.Equal(t, "acme", sent[0].Origin.Tenant)
+}
+
 func TestIDsOfMessagesNeverRepeat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // the clock stands still
 		ids := map[string]bool{}
