@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release"
@@ -155,6 +156,32 @@ func TestReleaseRunsAnOrderedJobAfterALongOutage(t *testing.T) {
 		older := startRelease(t, release.Newest, at, "old")
 		assert.Equal(t, ids, do(t, older, peer.Work))
 		assert.Empty(t, do(t, older, peer.Verify))
+	})
+}
+
+// The release doesn't know declared owners. It must refuse such an erasure, instead of reporting that it is complete.
+func TestReleaseLeavesTheErasureOfADeclaredOwnerToThisVersion(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	atPlaces(t, kindsToTest("sqlite"), func(t *testing.T, at processes.Place) {
+		const subject, owner = "customer-7", "account"
+		db := openForTest(t, at)
+		_, err := db.CommitOwner(t.Context(), durable.Commit{
+			Owner: owner, Create: true, Inbox: durable.Inbox{ID: "opened"}, State: durable.Append(payload),
+			Label: &durable.OwnerLabel{DataSubject: subject},
+		})
+		require.NoError(t, err)
+
+		older := startRelease(t, release.Newest, at, "old")
+		do(t, older, peer.Retain)
+		_, err = older.Do(t.Context(), peer.Erase, subject)
+		require.ErrorContains(t, err, "erase with that release")
+		assert.Empty(t, do(t, older, peer.Verify))
+
+		do(t, peer.Worker{DB: db, Name: "new"}, peer.Erase, subject)
+		image, err := durable.Recover(t.Context(), db, owner)
+		require.NoError(t, err)
+		assert.True(t, image.Erased)
 	})
 }
 

@@ -52,6 +52,7 @@ const (
 	Publish Verb = "publish" // publishes the effects that are due
 	Prune   Verb = "prune"   // deletes the jobs that have ended, without writing a cursor
 	Retain  Verb = "retain"  // a pass of retention that deletes all that it can
+	Erase   Verb = "erase"   // erases the data subject that is its one id
 	Listed  Verb = "listed"  // returns the names of the live processes that the store lists
 	Verify  Verb = "verify"  // returns what is wrong with the store
 )
@@ -89,6 +90,9 @@ func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string
 	case Retain:
 		policy := retention.Policy{Answers: time.Nanosecond, Jobs: time.Nanosecond, Effects: time.Nanosecond}
 		_, err := retention.PruneAll(ctx, w.engine(), policy, nil)
+		return nil, err
+	case Erase:
+		_, err := ops.EraseDataSubject(ctx, w.DB, ops.Decision{Operator: w.Name, Reason: "asked"}, ids[0], nil)
 		return nil, err
 	case Listed:
 		return w.listed(ctx)
