@@ -276,7 +276,7 @@ func (r *request) record(item ops.Item) record {
 	}
 	if rec.Kind == countersign.EffectSubject && item.Cause != "" {
 		rec.Sender = new(recordOf(item.Cause))
-		if r.store.hasTenant() { // it can be a request or a shared job. The message's timeline links to one that is shown
+		if r.store.hasTenant() { // it can be a request or a shared job, which has no page here
 			rec.Sender.URL = ""
 		}
 	}

@@ -140,7 +140,7 @@ func (r *request) kindTabs(f ops.Filter) (tabs, error) {
 			return tabs{States: all[:1]}, err
 		}
 		counted, _ := countOf(counts, string(ofKind.State))
-		inDoubt, _ := countOf(counts, string(jobwait.InDoubt)) // their calls count for them, as in the list of all kinds
+		inDoubt, _ := countOf(counts, string(jobwait.InDoubt)) // their calls count for them
 		counted.Count = max(counted.Count-inDoubt.Count, 0)
 		if mayHaveRecords(f, counted) {
 			t := tab{Label: kind.title, URL: filterLink("list", ofKind)}
