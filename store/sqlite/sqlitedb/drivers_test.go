@@ -6,6 +6,8 @@ import (
 	"database/sql/driver"
 	"errors"
 	"path/filepath"
+	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/countersign/countersign"
@@ -95,6 +97,51 @@ func newWrapped(t *testing.T, wrap func(driver.Conn) driver.Conn) (*sqlitedb.Sto
 	t.Cleanup(func() { _ = db.Close() })
 	require.NoError(t, sqlitedb.Migrate(t.Context(), db, nil))
 	return sqlitedb.New(t.Context(), db, nil)
+}
+
+// failingConn fails in the middle of the writer's pragmas, as when a context ends. It counts its open statements.
+type failingConn struct {
+	tracedConn
+	open *atomic.Int64
+}
+
+func (c failingConn) Prepare(query string) (driver.Stmt, error) {
+	if strings.HasPrefix(query, "PRAGMA journal_size_limit") {
+		return nil, errors.New("the set-up has failed")
+	}
+	stmt, err := c.parent.Prepare(query)
+	if err != nil {
+		return nil, err
+	}
+	c.open.Add(1)
+	return countedStmt{stmt, c.open}, nil
+}
+
+type countedStmt struct {
+	driver.Stmt
+	open *atomic.Int64
+}
+
+func (s countedStmt) Close() error {
+	s.open.Add(-1)
+	return s.Stmt.Close()
+}
+
+// SQLite keeps the file of a closed connection open until its last statement is closed.
+func TestFailedSetUpOfTheWriterClosesItsStatements(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "app.db")
+	migrated, err := sqlitedb.Open(t.Context(), path, nil)
+	require.NoError(t, err)
+	require.NoError(t, migrated.Close())
+	var open atomic.Int64
+	db := sql.OpenDB(connector{path, func(c driver.Conn) driver.Conn { return failingConn{tracedConn{opaque(c), c}, &open} }})
+	s, err := sqlitedb.New(t.Context(), db, nil)
+	if err == nil {
+		err = errors.Join(s.InTx(t.Context(), func(context.Context, *sqlitedb.Tx) error { return nil }), s.Close())
+	}
+	assert.ErrorContains(t, err, "the set-up has failed")
+	require.NoError(t, db.Close())
+	assert.Zero(t, open.Load())
 }
 
 func TestUnsafeDriversAreRefused(t *testing.T) {
