@@ -1,7 +1,6 @@
 package browser_test
 
 import (
-	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -75,10 +74,13 @@ func eraseASubjectWithDoubleClicks(t *testing.T, b *tab, db store.Backend) {
 		b.open(console + "?page=erase-subject&name=" + guest)
 		assert.Contains(t, b.text(), "The erasure closes 1 owner for good")
 		confirmErasure(b)
-		b.navigate(func(context.Context, *chromedp.Target) (chromedp.Void, error) {
-			evaluate[bool](b, fmt.Sprintf(`(button => { button.click(); setTimeout(() => button.click(), %d); return true })(document.querySelector("button.danger"))`, pause))
-			return chromedp.Void{}, nil
-		})
+		clickTwice := `(button => { button.click(); setTimeout(() => button.click(), %d); return true })(document.querySelector("button.danger"))`
+		evaluate[bool](b, fmt.Sprintf(clickTwice, pause))
+		for hasResult := false; !hasResult; time.Sleep(50 * time.Millisecond) {
+			require.NoError(t, b.ctx.Err())
+			const isLoaded = `document.readyState === "complete" && !document.querySelector("[name=for_good]:checked")`
+			hasResult, _ = chromedp.Run(b.ctx, chromedp.Evaluate[bool](isLoaded)) // it fails while the page is replaced
+		}
 		assert.Contains(t, b.text(), "Complete No record with this data subject has data any more")
 		b.navigate(chromedp.Reload())
 		assert.Contains(t, b.text(), "Complete")
