@@ -81,10 +81,10 @@ var rules = []rule{
 	{27, "undoing waits for the children", "flow/end.go", "unfinished := f.unfinishedChildren()", "$0; if OUT { unfinished = nil }"},
 
 	// Hold, and clean-ups.
-	{0, "Hold holds the flow at once", "flow/step.go", "case isHold(err) &&", "case !OUT && isHold(err) &&"},
-	{0, "a step that has held its flow waits for a retry", "flow/step.go", "return s.IsStuck ||", "return s.IsStuck && !OUT ||"},
-	{0, "a bad end records a clean-up", engineFolder + "release.go", "b.givenUp = append(b.givenUp, f)", "if !OUT { $0 }"},
-	{0, "only a kind with GivesUp gets a clean-up", engineFolder + "clean_up.go", "return !isDeclared[keyOf(f)]", "$0 && !OUT"},
+	{34, "Hold holds the flow at once", "flow/step.go", "case isHold(err) &&", "case !OUT && isHold(err) &&"},
+	{183, "a step that has held its flow waits for a retry", "flow/step.go", "return s.IsStuck ||", "return s.IsStuck && !OUT ||"},
+	{11, "a bad end records a clean-up", engineFolder + "release.go", "b.givenUp = append(b.givenUp, f)", "if !OUT { $0 }"},
+	{4, "only a kind with GivesUp gets a clean-up", engineFolder + "clean_up.go", "return !isDeclared[keyOf(f)]", "$0 && !OUT"},
 
 	// Signals.
 	{1, "unread signals are listed", engineFolder + "unread.go", "b.writeUnreadEntry(f, len(signals))", "if !OUT { $0 }"},
