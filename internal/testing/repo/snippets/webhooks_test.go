@@ -109,11 +109,11 @@ func TestHangingEndpointDelaysOnlyItsOwnWebhooks(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		assert.Equal(t, []string{"1", "2", "3"}, hotels.bodiesAt("sea"))
 
-		time.Sleep(5 * time.Minute)
+		time.Sleep(time.Minute)
 		hotels.mu.Lock()
 		hotels.urls["alp"] = "alp"
 		hotels.mu.Unlock()
-		time.Sleep(5 * time.Minute)
+		time.Sleep(time.Minute)
 		bodies := strings.Join(hotels.bodiesAt("alp"), "")
 		assert.Len(t, bodies, others+3)
 		assert.Equal(t, "123", strings.ReplaceAll(bodies, "0", ""))
