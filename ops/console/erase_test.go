@@ -1,14 +1,14 @@
 package console_test
 
 import (
-	"strings"
-	"sync"
 	"context"
 	"fmt"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 

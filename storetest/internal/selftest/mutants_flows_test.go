@@ -105,7 +105,7 @@ func TestFlowsAreListedAsMissingIfTheEngineIsHidden(t *testing.T) {
 		"in transactions": hidingEngine(func(b *broken) bool { return b.outside != nil }),
 	} {
 		v := verdictOf(t, func(t suite.T) { catalogue.RunAll(t, h, cases) })
-		if want := "missing: " + string(suite.NeedFlows) + "; not run: results, limits, flows"; v.Failed() || !strings.Contains(strings.Join(v.Log, "\n"), want) {
+		if want := "missing: " + string(suite.NeedFlows) + "; not run: results, queues, limits, flows"; v.Failed() || !strings.Contains(strings.Join(v.Log, "\n"), want) {
 			t.Errorf("%s: want %q in the log, got %+v", name, want, v)
 		}
 		for _, c := range cases { // as a program does that knows nothing of the need

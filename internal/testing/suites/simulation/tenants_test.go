@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/runner"
@@ -16,7 +17,6 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine"
-	"github.com/countersign/countersign/durable"
 )
 
 // hasTenants reports whether the history is that of a tenant's erasure. It has nothing else.
