@@ -73,6 +73,15 @@ func TestOrderedJobRetriesUntilSomebodySetsALimit(t *testing.T) {
 	o.expect(occurrence.Quarantined, 32)
 }
 
+func TestOrderedJobWaitsAlthoughItsBackoffOverflows(t *testing.T) {
+	o := newOrderedOutage(t)
+	doubling := func(attempt int) time.Duration { return min(time.Second<<attempt, time.Minute) }
+	for attempt := 1; attempt <= 70; attempt++ {
+		o.fail(1, occurrence.JobOptions{Backoff: doubling})
+		assert.GreaterOrEqual(t, o.expect(occurrence.Waiting, attempt).DueAt.Sub(o.Now()), 2*time.Second, attempt)
+	}
+}
+
 func TestOrderedJobKeepsALimitThatIsSet(t *testing.T) {
 	t.Run("the default, spelled out", func(t *testing.T) {
 		o := newOrderedOutage(t)
