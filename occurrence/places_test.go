@@ -160,6 +160,15 @@ func TestSteadyStreamKeepsUpDuringABacklog(t *testing.T) {
 	})
 }
 
+func TestKindKeepsItsRateDuringABacklog(t *testing.T) {
+	duringEachBacklog(t, []string{"reset"}, func(t *testing.T, c *crowd, _ time.Duration) {
+		rate := occurrence.RateLimit{Count: 20, Period: time.Second}
+		require.NoError(t, crowdKind("reset").Configure(t.Context(), c, occurrence.ConfigureTrigger{RateLimit: rate}))
+		c.add("reset", 16, time.Millisecond)
+		c.after(1300*time.Millisecond, func() { assert.Equal(t, 16, c.started["reset"]) })
+	})
+}
+
 func TestSecondBacklogHidesNoThirdKind(t *testing.T) {
 	for name, second := range backlogs {
 		t.Run(name, func(t *testing.T) {
