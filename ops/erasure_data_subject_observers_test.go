@@ -62,6 +62,21 @@ func TestErasureWaitsForTheJobsOfAnObserverAndThenErasesThem(t *testing.T) {
 	assert.True(t, outcome.IsComplete)
 }
 
+func TestErasureSaysWhatToDoAboutAQuarantinedJobThatHasInheritedTheSubject(t *testing.T) {
+	s := newSubjectShop(t)
+	s.then = func(context.Context, string) error { return occurrence.Never(assert.AnError) }
+	s.observe(func(ctx context.Context) { s.record(ctx, "clean-up", occurrence.RecordOptions{}) })
+	s.record(s.ofAda, "index", occurrence.RecordOptions{UniqueKey: "index/ada"})
+	s.workAfter(0)
+
+	remains := s.erase(t.Context(), "ada").Remains
+	require.Len(t, remains, 2)
+	for _, job := range remains {
+		assert.Equal(t, "quarantined", job.State)
+		assert.Contains(t, job.Obstacle, "If it is quarantined, retry or cancel it.")
+	}
+}
+
 func TestErasureWaitsForTheMessagesOfAnObserver(t *testing.T) {
 	s := newSubjectShop(t)
 	s.observe(func(ctx context.Context) { assert.NoError(t, relay.Send(ctx, s.db, relay.Message{Kind: "goodbye"})) })
