@@ -245,6 +245,7 @@ func TestLeasedJobsThatHangLeaveOtherKindsASpareSlot(t *testing.T) {
 		for i := range occurrence.DefaultConcurrency {
 			p.record(p.mail, p.db, fmt.Sprint(i), time.Minute)
 		}
+		time.Sleep(100 * time.Millisecond) // claims take the last quarter
 		require.Len(p, p.runs(), occurrence.DefaultConcurrency)
 		p.record(p.print, p.other, "page", 0)
 		time.Sleep(900 * time.Millisecond)

@@ -182,6 +182,16 @@ func TestSecondBacklogHidesNoThirdKind(t *testing.T) {
 	}
 }
 
+func TestTwoBacklogsStopNoKindWithALongJob(t *testing.T) {
+	duringEachBacklog(t, []string{"export", "report", "a", "b", "c"}, func(t *testing.T, c *crowd, _ time.Duration) {
+		c.add("report", 1, hangs)
+		c.add("export", 1000, time.Second)
+		time.Sleep(450 * time.Millisecond)
+		c.add("report", 1, time.Millisecond)
+		c.after(900*time.Millisecond, func() { assert.Equal(t, 2, c.started["report"]) })
+	})
+}
+
 func TestKindThatIsAloneUsesAllButTheSpareSlots(t *testing.T) {
 	for _, want := range []struct{ concurrency, kinds, slots int }{
 		{0, 1, 32}, {0, 2, 32}, {8, 2, 8}, {32, 2, 32}, {33, 5, 32}, {40, 2, 39}, {100, 1, 100}, {100, 2, 96}, {100, 20, 92},

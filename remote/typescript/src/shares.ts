@@ -5,6 +5,7 @@ import { now } from "./time.js";
 const minSlots = 32; // a smaller worker has none to spare
 const maxSpare = 8;
 const maxKept = 3; // of the spare slots, for the kinds that run no job
+const minPauseMs = 25;
 const pauseMs = 400;
 const largeClaim = 3 << 19; // half of the bytes that a server returns at a time
 
@@ -22,6 +23,8 @@ export class Shares {
   readonly #spare = new Set<Task>();
   /** When the next spare claim is due. It is infinite unless the worker is behind. */
   #dueAt = Infinity;
+  /** When a spare claim has last got a job. */
+  #foundAt = -Infinity;
   /** Until when spare claims pause while ordinary slots are free. */
   #restsUntil = 0;
   /** The kinds of the last claim, if that was an ordinary one and has left due jobs. */
@@ -59,9 +62,9 @@ export class Shares {
     const held = new Map<string, number>();
     for (const { job } of this.running) held.set(job.trigger, (held.get(job.trigger) ?? 0) + 1);
     const kinds = this.#kinds.filter((kind) => !this.#served.has(kind) && 2 * (held.get(kind) ?? 0) <= this.#concurrency);
-    const idle = kinds.filter((kind) => !held.has(kind));
-    const size = room - Math.min(idle.length, maxKept);
-    return { kinds: (size > 0 ? kinds : idle).filter((kind) => !this.#passed.has(kind)), max: Math.max(size, 1) };
+    const size = room - Math.min(kinds.filter((kind) => !held.has(kind)).length, maxKept);
+    const fitting = kinds.filter((kind) => !this.#passed.has(kind) && (size > 0 || (held.get(kind) ?? 0) < room));
+    return { kinds: fitting, max: Math.max(size, 1) };
   }
 
   afterOrdinaryClaim(asked: number, tasks: Task[]): void {
@@ -78,7 +81,9 @@ export class Shares {
     for (const task of tasks) this.#spare.add(task);
     this.#served.clear();
     this.#passed = new Set(left.length > 0 ? [...this.#passed, ...left] : []);
-    this.#dueAt = now() + (left.length > 0 ? 0 : pauseMs);
+    if (tasks.length > 0) this.#foundAt = now();
+    // No reply tells when a rate limit allows the next job, so the pauses are short after a claim that has found one.
+    this.#dueAt = now() + (left.length > 0 ? 0 : Math.min(Math.max((now() - this.#foundAt) / 2, minPauseMs), pauseMs));
     this.#restsUntil = now() + 3 * tookMs;
   }
 

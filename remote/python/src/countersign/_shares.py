@@ -15,6 +15,7 @@ from .v1 import store_pb as pb
 _MIN_SLOTS = 32  # a smaller worker has none to spare
 _MAX_SPARE = 8
 _MAX_KEPT = 3  # of the spare slots, for the kinds that run no job
+_MIN_PAUSE = 0.025
 _PAUSE = 0.4
 _LARGE_CLAIM = 3 << 19  # half of the bytes that a server returns at a time
 
@@ -31,6 +32,7 @@ class Shares:
         self._reserved = min(max(len(kinds) - 1, concurrency // 25), concurrency // 8, _MAX_SPARE) if has_spare else 0
         self._spare: set[tuple[str, int]] = set()  # the ids and epochs of the jobs of spare claims
         self._due_at = math.inf  # of the next spare claim; infinite unless the worker is behind
+        self._found_at = -math.inf  # when a spare claim has last got a job
         self._rests_until = -math.inf  # while ordinary slots are free
         self._served: set[str] = set()  # the kinds of the last claim, if that was an ordinary one and has left due jobs
         self._passed: set[str] = set()  # the kinds of which spare claims have left due jobs
@@ -55,9 +57,8 @@ class Shares:
             return None
         held = Counter(attempt.job.trigger for attempt in self._running)
         kinds = [kind for kind in self._kinds if kind not in self._served and 2 * held[kind] <= self._concurrency]
-        idle = [kind for kind in kinds if not held[kind]]
-        size = room - min(len(idle), _MAX_KEPT)
-        return [kind for kind in (kinds if size > 0 else idle) if kind not in self._passed], max(size, 1)
+        size = room - min(sum(not held[kind] for kind in kinds), _MAX_KEPT)
+        return [kind for kind in kinds if kind not in self._passed and (size > 0 or held[kind] < room)], max(size, 1)
 
     def after_ordinary_claim(self, asked: int, jobs: Sequence[pb.Claimed]) -> None:
         self._served = _kinds_left(asked, jobs)
@@ -72,7 +73,9 @@ class Shares:
         self._spare.update((job.id, job.epoch) for job in jobs)
         self._served = set()
         self._passed = self._passed | left if left else set()
-        self._due_at = now() if left else now() + _PAUSE
+        self._found_at = now() if jobs else self._found_at
+        # No reply tells when a rate limit allows the next job, so the pauses are short after a claim that has found one.
+        self._due_at = now() if left else now() + min(max((now() - self._found_at) / 2, _MIN_PAUSE), _PAUSE)
         self._rests_until = now() + 3 * took
 
     def _fall_behind(self) -> None:
