@@ -59,7 +59,12 @@ func TestRollingUpgradeAndBack(t *testing.T) {
 			t.Run(name, func(t *testing.T) { upgradeAndGoBack(t, newPlace(t, name)) })
 		}
 		// The release migrates this store first, and so sets up the fence.
-		t.Run(name+" with a fence", func(t *testing.T) { upgradeAndGoBack(t, restore(t, fencedOut.Short(), name)) })
+		t.Run(name+" with a fence", func(t *testing.T) {
+			if name == sharded {
+				tier.Thorough(t)
+			}
+			upgradeAndGoBack(t, restore(t, fencedOut.Short(), name))
+		})
 	}
 }
 

@@ -47,7 +47,8 @@ var flowMutants = []mutant{
 	{"deletes no entry of a history", inRounds + " flows/overlooked_signals_are_listed_until_they_are_dismissed flows/the_history_stays_as_long_as_its_flow flows/unread_signals_are_listed_until_they_go flows/operators_list_and_dismiss_unread_signals", losingReceipts(driver.Delete)},
 	{"inserts no entry of a history", "flows/operators_are_warned_of_an_old_key", losingReceipts(driver.Insert)},
 	{"does not hear that a flow has ended", "flows/another_process_waits_for_the_end", fault{driver: &driverFault{isDeaf: true}}},
-	{"commits the transaction of a step or a signal that has failed", "flows/rows_commit_with_the_outcome_of_their_step flows/requests_commit_with_their_transaction flows/a_flow_cancels_itself_together_with_its_rows", fault{
+	{"commits the transaction of a step or a signal that has failed", "flows/rows_commit_with_the_outcome_of_their_step flows/requests_commit_with_their_transaction flows/a_flow_cancels_itself_together_with_its_rows " +
+		"flows/a_clean_up_commits_with_a_bad_end_and_is_erased_with_its_flow", fault{
 		atomically: func(ctx context.Context, b *broken, body func(context.Context, store.Backend) error) (own error) {
 			err := b.handle.Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
 				own = body(ctx, b.within(tx))

@@ -98,6 +98,7 @@ func (l brokenLetters) ListLatestRefusals(ctx context.Context, p deadletter.Page
 }
 
 var letterMutants = []mutant{
+	{"forgets when a letter was published", "evidence/letters_of_an_order_key_are_replayed_oldest_first", losesColumn("dead_letters", "published_at")},
 	{"forgets a consumer's latest refusal", "evidence/latest_refusal_is_kept_for_a_day", brokenLetters{forgetsRefusals: true}.asFault()},
 	{"drops the error of a dead letter", "evidence/dead_letter_has_its_latest_error", brokenLetters{dropsErrors: true}.asFault()},
 	{"a dead letter has no headers", inLetterBytes, brokenLetters{dropsHeaders: true}.asFault()},
