@@ -129,7 +129,7 @@ var idleTable = []struct {
 	}},
 	{"dead letters", longAgo(addLetters), cells{
 		"checks, monitor": {7, 501, 1_000},
-		"overview":        {9, 626, 1_000},
+		"overview":        {9.8, 699, 1_000}, // it groups them by their stored error texts
 		"pruning":         {3, 218, noCeiling},
 	}},
 	{"letters that were handled today", longAgo(addHandledLetters), cells{
