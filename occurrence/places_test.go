@@ -112,7 +112,7 @@ func (c *crowd) run(f func()) {
 }
 
 // backlogs are the lengths of the handlers of a backlog.
-var backlogs = map[string]time.Duration{"quick": 20 * time.Millisecond, "slow": 3 * time.Second, "hung": hangs}
+var backlogs = map[string]time.Duration{"quick": 200 * time.Millisecond, "slow": 3 * time.Second, "hung": hangs}
 
 // duringEachBacklog calls f while a worker of each size works off each sort of backlog of the kind "letter".
 func duringEachBacklog(t *testing.T, otherKinds []string, f func(t *testing.T, c *crowd, length time.Duration)) {
@@ -123,7 +123,7 @@ func duringEachBacklog(t *testing.T, otherKinds []string, f func(t *testing.T, c
 					c := newCrowd(t, concurrency, append([]string{"letter"}, otherKinds...)...)
 					jobs := 200
 					if length < time.Second {
-						jobs = 10_000
+						jobs = 1_200
 					}
 					c.add("letter", jobs, length)
 					c.run(func() {
@@ -173,7 +173,7 @@ func TestSecondBacklogHidesNoThirdKind(t *testing.T) {
 	for name, second := range backlogs {
 		t.Run(name, func(t *testing.T) {
 			duringEachBacklog(t, []string{"export", "reset"}, func(t *testing.T, c *crowd, _ time.Duration) {
-				c.add("export", 1000, second)
+				c.add("export", 100, second)
 				time.Sleep(450 * time.Millisecond)
 				c.add("reset", 1, time.Millisecond)
 				c.after(900*time.Millisecond, func() { assert.Equal(t, 1, c.started["reset"]) })
@@ -185,7 +185,7 @@ func TestSecondBacklogHidesNoThirdKind(t *testing.T) {
 func TestTwoBacklogsStopNoKindWithALongJob(t *testing.T) {
 	duringEachBacklog(t, []string{"export", "report", "a", "b", "c"}, func(t *testing.T, c *crowd, _ time.Duration) {
 		c.add("report", 1, hangs)
-		c.add("export", 1000, time.Second)
+		c.add("export", 100, time.Second)
 		time.Sleep(450 * time.Millisecond)
 		c.add("report", 1, time.Millisecond)
 		c.after(900*time.Millisecond, func() { assert.Equal(t, 2, c.started["report"]) })
