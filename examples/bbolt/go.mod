@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270108174730-74a5875f06e4
+	github.com/countersign/countersign v0.0.0-20270108184204-499c01c89062
 	go.etcd.io/bbolt v1.4.3
 )
 
