@@ -80,20 +80,6 @@ describe("a worker", { concurrency: true }, () => {
     assert.equal(hanging, 31);
   });
 
-  it("lets another kind pass a backlog", async (t) => {
-    const [kind, other] = [newKind(), newKind()];
-    await Promise.all(Array.from({ length: 400 }, () => client.record(kind, 1)));
-    await client.record(other, 1);
-    const passed = gate<number>();
-    let letters = 0;
-    const worker = new Worker({ url, token, stopTimeoutMs: 0 }).job(kind, () => (letters++, sleep(250))).job(other, () => {
-      passed.open(letters);
-    });
-    t.after(() => worker.stop());
-    void worker.run();
-    assert.ok((await passed.opened) < 200);
-  });
-
   it("stores whatever a handler throws", async (t) => {
     const unprintable = Object.defineProperty(new Error(), "message", { get: () => assert.fail() });
     const cases: [unknown, string][] = [
@@ -431,5 +417,21 @@ describe("a worker that stops", { concurrency: true }, () => {
     assert.equal((await read(id)).state, "claimed");
     end.open();
     await reaches(id, "completed");
+  });
+});
+
+describe("a worker with a backlog", () => {
+  it("lets another kind pass", async (t) => {
+    const [kind, other] = [newKind(), newKind()];
+    await client.recordAll(kind, Array.from({ length: 400 }, () => 1));
+    await client.record(other, 1);
+    const passed = gate<number>();
+    let letters = 0;
+    const worker = new Worker({ url, token, stopTimeoutMs: 0 }).job(kind, () => (letters++, sleep(250))).job(other, () => {
+      passed.open(letters);
+    });
+    t.after(() => worker.stop());
+    void worker.run();
+    assert.ok((await passed.opened) < 200);
   });
 });
