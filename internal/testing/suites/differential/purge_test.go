@@ -3,15 +3,18 @@ package differential
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -22,6 +25,10 @@ import (
 // These tests have enough records for the ranges of a driver.Purger. Backends without one must come to the same end.
 func TestPruningOfManyRecordsSparesTheFewThatMustStay(t *testing.T) {
 	onEachBackend(t, pruneManyAnswers, pruneAnswersWithLetters, pruneManyJobs, pruneBesideAnErasure)
+}
+
+func TestJobWhoseIDHasExpiredIsDeletedInOneStep(t *testing.T) {
+	onEachBackend(t, pruneExpiredIDs, pruneBesideAReusedID)
 }
 
 // answer handles messages in one transaction. It returns what was known of each.
@@ -167,4 +174,115 @@ func pruneBesideAnErasure(s *jobStore) {
 	_, err := pruner.PruneOccurrences(s.Context(), occurrence.PruneOccurrences{Scope: scope, State: occurrence.Cancelled, Age: time.Hour})
 	require.NoError(s, err)
 	require.Equal(s, ids[5:6], s.prune(job.Trigger()), "an erased job keeps its rows")
+}
+
+// pruneJobsOnce goes through a pass until a step has pruned jobs, and returns that step.
+func (s *jobStore) pruneJobsOnce(pruner retention.Store, policy retention.Policy) retention.Pruned {
+	s.Helper()
+	for {
+		step, err := pruner.Prune(s.Context(), policy)
+		require.NoError(s, err)
+		if step.Jobs > 0 || step.Ends {
+			return step
+		}
+	}
+}
+
+func (s *jobStore) idsOf(triggers ...string) (ids []string) {
+	s.Helper()
+	for _, trigger := range triggers {
+		list := occurrence.ListOccurrences{Scope: countersign.DefaultScope(), Trigger: trigger}
+		page, err := s.db.ListOccurrences(s.Context(), list)
+		require.NoError(s, err)
+		for _, job := range page.Occurrences {
+			ids = append(ids, job.IdempotencyID)
+		}
+	}
+	return ids
+}
+
+func pruneExpiredIDs(s *jobStore) {
+	const named = 18
+	plain := occurrence.Define[string]("expired", occurrence.JobOptions{})
+	plain.Handle(s.worker, func(context.Context, string, occurrence.Claimed) error { return nil })
+	mixed := occurrence.Define[string]("mixed", occurrence.JobOptions{})
+	mixed.Handle(s.worker, func(ctx context.Context, p string, job occurrence.Claimed) (err error) {
+		switch p {
+		case "effect":
+			key := receipt.Key{Namespace: jobstep.Namespace(job.Scope), Occurrence: job.ID, Effect: "mail"}
+			_, err = s.db.RecordEffect(ctx, receipt.RecordEffect{Effect: receipt.Effect{Key: key}})
+		case "given up":
+			err = occurrence.Never(errors.New("no"))
+		}
+		return err
+	})
+	mixed.OnGiveUp(s.worker, func(context.Context, string, occurrence.Claimed, occurrence.Occurrence) error { return nil })
+	for n := range named {
+		s.record(plain, "", occurrence.RecordOptions{ID: fmt.Sprint("order-", n)})
+	}
+	s.record(mixed, "", occurrence.RecordOptions{})
+	s.record(mixed, "", occurrence.RecordOptions{ID: "unique", UniqueKey: "key"})
+	s.record(mixed, "", occurrence.RecordOptions{ID: "labelled", DataSubject: "ann"})
+	s.record(mixed, "effect", occurrence.RecordOptions{ID: "effect"})
+	s.record(mixed, "given up", occurrence.RecordOptions{ID: "quarantined"})
+	s.work()
+	s.advance(2 * time.Hour)
+	young := rand.Text() // it looks like a generated id
+	s.record(mixed, "", occurrence.RecordOptions{})
+	s.record(mixed, "", occurrence.RecordOptions{ID: young})
+	s.work()
+	s.advance(2 * time.Hour)
+
+	step := s.pruneJobsOnce(s.engine, retention.Policy{Jobs: time.Hour, JobIDs: 3 * time.Hour})
+	require.Equal(s, named+7, step.Jobs, "all but the quarantined job, and also its compensation")
+	require.Equal(s, named+2, step.JobIDs, "generated ids don't count")
+	left := s.idsOf(plain.Trigger(), mixed.Trigger(), occurrence.GiveUpTrigger(mixed.Trigger()))
+	require.ElementsMatch(s, []string{"effect", "quarantined", "quarantined", young}, left)
+	s.verify()
+
+	again, err := mixed.Record(s.Context(), s.db, "", &occurrence.RecordOptions{ID: "unique", UniqueKey: "key"})
+	require.NoError(s, err)
+	require.False(s, again.AlreadyRecorded)
+	again, err = mixed.Record(s.Context(), s.db, "", &occurrence.RecordOptions{ID: young})
+	require.NoError(s, err)
+	require.True(s, again.AlreadyRecorded)
+}
+
+// A reusingDriver calls a function before the first transaction that follows a read of finished jobs.
+type reusingDriver struct {
+	interruptedDriver
+	reuse func()
+}
+
+func (d *reusingDriver) Read(ctx context.Context, reads ...*driver.Read) error {
+	err := d.Driver.Read(ctx, reads...)
+	for _, r := range reads {
+		if r.Table.Name == "occurrences" && r.Found.Len() > 1 && d.reuse != nil {
+			d.before, d.reuse = d.reuse, nil
+		}
+	}
+	return err
+}
+
+// Another process deletes the jobs that this one has found, and one of their ids is used again.
+func pruneBesideAReusedID(s *jobStore) {
+	job := occurrence.Define[string]("reused", occurrence.JobOptions{})
+	job.Handle(s.worker, func(context.Context, string, occurrence.Claimed) error { return nil })
+	for n := range 18 {
+		s.record(job, "", occurrence.RecordOptions{ID: fmt.Sprint(n)})
+	}
+	s.work()
+	s.advance(2 * time.Hour)
+	d := &reusingDriver{interruptedDriver: interruptedDriver{Driver: engine.DriverOf(s.engine)}, reuse: func() {
+		_, err := retention.PruneAll(s.Context(), s.engine, retention.Policy{Jobs: time.Minute, JobIDs: time.Minute}, nil)
+		require.NoError(s, err)
+		s.record(job, "", occurrence.RecordOptions{ID: "5"})
+		s.work()
+	}}
+	step := s.pruneJobsOnce(engine.New(d, engine.Options{}), retention.Policy{Jobs: time.Hour, JobIDs: time.Hour})
+	require.Zero(s, step.Jobs+step.JobIDs)
+	require.Equal(s, []string{"5"}, s.idsOf(job.Trigger()))
+	again, err := job.Record(s.Context(), s.db, "", &occurrence.RecordOptions{ID: "5"})
+	require.NoError(s, err)
+	require.True(s, again.AlreadyRecorded)
 }

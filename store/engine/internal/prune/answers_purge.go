@@ -1,9 +1,11 @@
 package prune
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
@@ -39,7 +41,11 @@ func (s answerScan) purge(ctx context.Context, tx driver.Purger) ([]schema.Answe
 	}
 	var rows []schema.AnswerRow
 	for _, read := range reads {
-		rows = append(rows, read.Rows()...)
+		if rows == nil { // most purges have one range
+			rows = read.Rows()
+		} else {
+			rows = append(rows, read.Rows()...)
+		}
 	}
 	if len(rows) == 0 {
 		return nil, nil
@@ -130,12 +136,17 @@ func (s answerScan) readIDs(ctx context.Context, db driver.Reader, rows []schema
 
 // without returns the old answers that are not among some rows.
 func (s answerScan) without(rows []schema.AnswerRow) (left []schema.AnswerRow) {
-	isGone := make(map[[2]string]bool, len(rows))
-	for _, row := range rows {
-		isGone[[2]string{row.Handler, row.ID}] = true
+	compareKeys := func(a, b schema.AnswerRow) int {
+		return cmp.Or(strings.Compare(a.Handler, b.Handler), strings.Compare(a.ID, b.ID))
 	}
-	for _, row := range s.old {
-		if !isGone[[2]string{row.Handler, row.ID}] {
+	isGone := make([]bool, len(s.old))
+	for _, row := range rows {
+		if i, isOld := slices.BinarySearchFunc(s.old, row, compareKeys); isOld {
+			isGone[i] = true
+		}
+	}
+	for i, row := range s.old {
+		if !isGone[i] {
 			left = append(left, row)
 		}
 	}

@@ -31,10 +31,12 @@ func (m Merge[R, K]) First(ctx context.Context, db driver.Reader, lookUps []R, n
 		ranges[i] = &mergedRange[R]{lookUp: lookUp}
 	}
 	var first []*R
+	lastRead := []R{}
 	limit := 0
 	for open := ranges; len(open) > 0; {
 		limit = min(n, max(1, 4*limit, 2*n/len(open)))
-		if err := m.read(ctx, db, open, limit); err != nil {
+		var err error
+		if lastRead, err = m.read(ctx, db, open, limit); err != nil {
 			return nil, err
 		}
 		first = m.sorted(ranges)
@@ -43,6 +45,9 @@ func (m Merge[R, K]) First(ctx context.Context, db driver.Reader, lookUps []R, n
 			return !r.hasMore || len(first) == n && m.Compare(*r.rows[len(r.rows)-1], *first[n-1]) >= 0
 		})
 	}
+	if isPrefix(first, lastRead) { // as when only one range has rows
+		return lastRead[:len(first):len(first)], nil
+	}
 	rows := make([]R, len(first))
 	for i, row := range first {
 		rows[i] = *row
@@ -50,8 +55,18 @@ func (m Merge[R, K]) First(ctx context.Context, db driver.Reader, lookUps []R, n
 	return rows, nil
 }
 
-// read reads ranges from their beginning.
-func (m Merge[R, K]) read(ctx context.Context, db driver.Reader, ranges []*mergedRange[R], limit int) error {
+// isPrefix reports whether some pointers point to the first rows of a slice, in their order.
+func isPrefix[R any](pointers []*R, rows []R) bool {
+	for i, p := range pointers {
+		if i == len(rows) || p != &rows[i] {
+			return false
+		}
+	}
+	return true
+}
+
+// read reads ranges from their beginning. It returns the rows that the ranges then point to.
+func (m Merge[R, K]) read(ctx context.Context, db driver.Reader, ranges []*mergedRange[R], limit int) ([]R, error) {
 	read := Find(m.Query)
 	read.Limit = limit
 	byKey := make(map[K]*mergedRange[R], len(ranges))
@@ -65,16 +80,17 @@ func (m Merge[R, K]) read(ctx context.Context, db driver.Reader, ranges []*merge
 		}
 	}
 	if err := db.Read(ctx, &read.Read); err != nil {
-		return err
+		return nil, err
 	}
-	for row := range read.Each {
+	rows := read.Rows()
+	for i, row := range rows {
 		if m.Within == nil || m.Within(row) {
 			r := byKey[m.RangeOf(row)]
-			r.rows = append(r.rows, &row)
+			r.rows = append(r.rows, &rows[i])
 			r.hasMore = len(r.rows) == limit
 		}
 	}
-	return nil
+	return rows, nil
 }
 
 // sorted returns the rows of all ranges. A row that has moved to another range between two reads is there once.

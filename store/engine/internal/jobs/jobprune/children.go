@@ -177,5 +177,5 @@ func (b *pruneBatch) lockParents(ctx context.Context) ([]*endedJob, error) {
 			counted = append(counted, row)
 		}
 	}
-	return b.load(ctx, counted)
+	return b.load(ctx, slices.Values(counted), true)
 }

@@ -23,23 +23,33 @@ var (
 	cursorOfSchedule = table.NewQuery(schema.ScheduleTable, "queue_key schedule_id", "", table.Show("queue_key schedule_id through event_store wake_at"))
 )
 
-// findFreeIDs sets isIDFree.
+// mayHaveGeneratedID is false if the row of a job shows that its id was not generated. The library generates random
+// ids, and the ids of children and clean-ups. A compensation has the id of its job.
+func mayHaveGeneratedID(row *schema.OccurrenceRow) bool {
+	return jobstep.IsRandomID(row.IdempotencyID) || jobstep.IsFlow(row.Trigger) || jobstep.IsCleanUp(row.Trigger)
+}
+
+func isCompensation(row *schema.OccurrenceRow) bool {
+	return jobqueue.CompensatedKey(row.QueueTrigger()).Trigger != row.Trigger
+}
+
+// findFreeIDs sets isIDFree and needsExpiry.
 func (b *pruneBatch) findFreeIDs(ctx context.Context, jobs []*endedJob) error {
 	owners := map[*endedJob]string{} // the id of the job that has recorded it, if that must go first
 	var ownerIDs []string
 	for _, j := range jobs {
-		hasExpired := b.expiresIDs && j.isPruned() && j.row.At <= b.cut
 		parent, isChild := parentOf(j.row)
 		_, _, isTick := parseTickID(j.row.IdempotencyID)
 		isUnrepeatable := j.idRow.IsGenerated || isChild || (isTick && b.freesTicks)
-		j.isIDFree = hasExpired || (isUnrepeatable && !j.isErased())
-		compensated := jobqueue.CompensatedKey(j.row.QueueTrigger()).Trigger
+		j.needsExpiry = !isUnrepeatable || j.isErased()
+		j.isIDFree = !j.needsExpiry || b.hasExpiredID(&j.row)
 		switch {
 		case !j.isIDFree || j.idRow.IsGenerated:
 			continue
 		case isChild:
 			owners[j] = parent
-		case compensated != j.row.Trigger:
+		case isCompensation(&j.row):
+			compensated := jobqueue.CompensatedKey(j.row.QueueTrigger()).Trigger
 			owners[j] = occurrence.ID(b.scope, compensated, j.row.IdempotencyID)
 		default:
 			continue
@@ -122,7 +132,7 @@ func (b *pruneBatch) addCompensations(ctx context.Context, jobs []*endedJob) ([]
 	if err != nil {
 		return nil, err
 	}
-	added, err := b.load(ctx, rows)
+	added, err := b.load(ctx, slices.Values(rows), true)
 	if err != nil {
 		return nil, err
 	}
@@ -148,8 +158,10 @@ func (b *pruneBatch) findRecords(ctx context.Context, jobs []*endedJob) error {
 			}
 			byID[j.id] = j
 			ids = append(ids, j.id)
-			// Only a new job with the same id could be misled by a call.
-			if !owner.idRow.IsGenerated && (j.isPruned() || j.hasStep(jobstep.Call)) {
+			// Only a new job with the same id could be misled by a call. A call in doubt outlives its step if its job
+			// was pruned, or if its flow has continued.
+			mayHaveCalls := j.hasStep(jobstep.Call) || j.isPruned() || (j.needsExpiry && jobstep.IsFlow(j.row.Trigger))
+			if !owner.idRow.IsGenerated && mayHaveCalls {
 				calls.Add(schema.EvidenceRow{Key: jobstep.CallKey(j.id, "")})
 			}
 		}

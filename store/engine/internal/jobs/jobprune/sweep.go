@@ -150,8 +150,9 @@ func (s sweep) delete(ctx context.Context, rows []schema.OccurrenceRow) (SweepSt
 		return step, err
 	}
 	p := newPruner(s.handle, queue.Row(0).Scope, s.cut)
-	p.expiresIDs = s.expiresIDs
-	if !s.expiresIDs {
+	if s.expiresIDs {
+		p.idCut = s.cut
+	} else {
 		p.cut = math.MinInt64 // no policy says that a job is old, so only a pruned parent frees its children
 		p.sparesErased = true
 	}
