@@ -1,5 +1,5 @@
 // Command agent runs an AI agent and a pipeline over documents as flows. Its model is a fake, so it needs no API key
-// and no network. docs/guides/agents.md explains it.
+// and no network. The README in this folder explains it.
 //
 //	go run ./examples/agent                         # kills a worker during a call, and prints the provider's bill
 //	go run ./examples/agent -serve localhost:8080   # serves a page on which you start, approve and stop an agent

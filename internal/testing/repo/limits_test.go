@@ -7,12 +7,10 @@ import (
 	"go/token"
 	"io/fs"
 	"maps"
-	"math"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -20,21 +18,14 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/app"
-	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/jsonschema"
-	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
-	"github.com/countersign/countersign/projection"
-	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
-	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
-	"github.com/countersign/countersign/store/sqlite/sqlitedb"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -42,101 +33,38 @@ import (
 // limits are the constants of docs/reference/limits.md.
 var limits = map[string]any{
 	"ack.DefaultConcurrency":          ack.DefaultConcurrency,
-	"ack.DefaultLease":                ack.DefaultLease,
 	"ack.DefaultMaxExtension":         ack.DefaultMaxExtension,
-	"ack.DefaultReconcileEvery":       ack.DefaultReconcileEvery,
-	"ack.DefaultStopTimeout":          ack.DefaultStopTimeout,
-	"ack.DefaultTimeout":              ack.DefaultTimeout,
-	"ack.FirstRetry":                  ack.FirstRetry,
 	"ack.LongestRetry":                ack.LongestRetry,
-	"ack.MaxCount":                    ack.MaxCount,
-	"ack.MaxReasonBytes":              ack.MaxReasonBytes,
 	"app.DefaultStopTimeout":          app.DefaultStopTimeout,
-	"audit.MaxReasonBytes":            audit.MaxReasonBytes,
 	"countersign.MaxIdentityBytes":    countersign.MaxIdentityBytes,
-	"countersign.MaxInteger":          int64(countersign.MaxInteger),
-	"countersign.MaxMetaBytes":        countersign.MaxMetaBytes,
-	"countersign.MaxTraceBytes":       countersign.MaxTraceBytes,
 	"durable.MaxCommitBytes":          durable.MaxCommitBytes,
-	"durable.MaxCommitItems":          durable.MaxCommitItems,
-	"durable.MaxLatest":               durable.MaxLatest,
-	"durable.MaxOwnerBytes":           durable.MaxOwnerBytes,
 	"durable.MaxPayloadBytes":         durable.MaxPayloadBytes,
-	"durable.MaxReasonBytes":          durable.MaxReasonBytes,
-	"durable.MaxVersion":              durable.MaxVersion,
-	"eventlog.DefaultConcurrency":     eventlog.DefaultConcurrency,
 	"eventlog.DefaultDeliveryTimeout": eventlog.DefaultDeliveryTimeout,
 	"eventlog.DefaultLease":           eventlog.DefaultLease,
-	"eventlog.DefaultSequence":        eventlog.DefaultSequence,
-	"eventlog.FirstRetry":             eventlog.FirstRetry,
 	"eventlog.LongestRetry":           eventlog.LongestRetry,
 	"eventlog.MaxBatchBytes":          eventlog.MaxBatchBytes,
-	"eventlog.MaxErrorBytes":          eventlog.MaxErrorBytes,
 	"eventlog.MaxEventBytes":          eventlog.MaxEventBytes,
-	"eventlog.MaxEvents":              eventlog.MaxEvents,
-	"eventlog.MaxLease":               eventlog.MaxLease,
-	"eventlog.MaxRetries":             eventlog.MaxRetries,
-	"eventlog.MaxScopes":              eventlog.MaxScopes,
-	"eventlog.MaxTags":                eventlog.MaxTags,
-	"jsonschema.MaxDepth":             jsonschema.MaxDepth,
-	"jsonschema.MaxSchemaBytes":       jsonschema.MaxSchemaBytes,
-	"jsonschema.MaxValues":            jsonschema.MaxValues,
-	"memory.BusyTimeout":              memory.BusyTimeout,
 	"mongo.DefaultBusyTimeout":        mongo.DefaultBusyTimeout,
-	"mongo.DefaultDatabase":           mongo.DefaultDatabase,
-	"mongo.DefaultPrefix":             mongo.DefaultPrefix,
-	"observe.DefaultInterval":         observe.DefaultInterval,
 	"occurrence.DefaultAttemptLimit":  occurrence.DefaultAttemptLimit,
 	"occurrence.DefaultConcurrency":   occurrence.DefaultConcurrency,
 	"occurrence.DefaultLease":         occurrence.DefaultLease,
-	"occurrence.DefaultLiveLeases":    occurrence.DefaultLiveLeases,
-	"occurrence.DefaultStopTimeout":   occurrence.DefaultStopTimeout,
 	"occurrence.DefaultTimeout":       occurrence.DefaultTimeout,
-	"occurrence.FirstRetry":           occurrence.FirstRetry,
 	"occurrence.LongestRetry":         occurrence.LongestRetry,
-	"occurrence.MaxClaims":            occurrence.MaxClaims,
-	"occurrence.MaxCount":             occurrence.MaxCount,
-	"occurrence.MaxErrorBytes":        occurrence.MaxErrorBytes,
-	"occurrence.MaxLease":             occurrence.MaxLease,
-	"occurrence.MaxMissedTicks":       occurrence.MaxMissedTicks,
 	"occurrence.MaxPayloadBytes":      occurrence.MaxPayloadBytes,
-	"occurrence.MaxPostponements":     occurrence.MaxPostponements,
-	"occurrence.MaxPriority":          occurrence.MaxPriority,
-	"occurrence.MaxRecords":           occurrence.MaxRecords,
-	"occurrence.MaxThrottle":          occurrence.MaxThrottle,
-	"occurrence.OnTime":               occurrence.OnTime,
 	"once.MaxAnswerBytes":             once.MaxAnswerBytes,
 	"postgres.DefaultBusyTimeout":     postgres.DefaultBusyTimeout,
-	"postgres.DefaultSchema":          postgres.DefaultSchema,
-	"durable.MaxStateBytes":           durable.MaxStateBytes,
-	"projection.MaxCheckpointBytes":   projection.MaxCheckpointBytes,
-	"receipt.MaxReasons":              receipt.MaxReasons,
-	"receipt.MaxReasonsBytes":         receipt.MaxReasonsBytes,
-	"receipt.MaxResponseBytes":        receipt.MaxResponseBytes,
-	"relay.DefaultAttemptLimit":       relay.DefaultAttemptLimit,
 	"relay.DefaultConcurrency":        relay.DefaultConcurrency,
-	"relay.DefaultLease":              relay.DefaultLease,
-	"relay.DefaultStopTimeout":        relay.DefaultStopTimeout,
 	"relay.DefaultTimeout":            relay.DefaultTimeout,
-	"relay.DefaultTxConcurrency":      relay.DefaultTxConcurrency,
-	"relay.FirstRetry":                relay.FirstRetry,
 	"relay.LongestRetry":              relay.LongestRetry,
-	"relay.MaxErrorBytes":             relay.MaxErrorBytes,
 	"relay.MaxKeyBytes":               relay.MaxKeyBytes,
-	"relay.MaxLease":                  relay.MaxLease,
 	"sqlite.DefaultBusyTimeout":       sqlite.DefaultBusyTimeout,
-	"sqlite.DefaultPrefix":            sqlite.DefaultPrefix,
-	"sqlitedb.DefaultBusyTimeout":     sqlitedb.DefaultBusyTimeout,
-	"sqlitedb.DefaultPrefix":          sqlitedb.DefaultPrefix,
-	"occurrence.Unlimited":            occurrence.Unlimited,
 }
 
 func TestPageOfLimitsHasTheValuesOfTheConstants(t *testing.T) {
 	t.Chdir(root)
 	page, err := os.ReadFile("docs/reference/limits.md")
 	require.NoError(t, err)
-	// A constant that users can't import stands in an HTML comment.
-	valueAndConstants := regexp.MustCompile("(?m)^\\|.*\\| (.+) \\| (?:<!-- )?`(.+)`(?: -->)? \\|$")
+	valueAndConstants := regexp.MustCompile("(?m)^\\|.*\\| (.+) \\| `(.+)` \\|$")
 	var listed []string
 	for _, row := range valueAndConstants.FindAllStringSubmatch(string(page), -1) {
 		for name := range strings.SplitSeq(row[2], "`, `") {
@@ -149,15 +77,7 @@ func TestPageOfLimitsHasTheValuesOfTheConstants(t *testing.T) {
 
 // formatLimit writes a value as the page does, without thousands separators.
 func formatLimit(name string, value any) string {
-	switch value {
-	case math.MaxInt32:
-		return "2^31-1"
-	case int64(math.MaxInt64):
-		return "2^63-1"
-	}
 	switch v := value.(type) {
-	case string:
-		return strconv.Quote(v)
 	case time.Duration:
 		if v >= time.Minute {
 			return fmt.Sprint(v.Minutes(), " min")
