@@ -46,6 +46,43 @@ func Example_send() {
 	// Output: orders.placed of order-42: {"item":"book"}
 }
 
+// Prepare turns each message into a CloudEvent in binary mode.
+func ExampleOptions_cloudEvents() {
+	folder := must(os.MkdirTemp("", "nats"))
+	defer func() { _ = os.RemoveAll(folder) }()
+	server := startServer(folder, -1)
+	defer server.Shutdown()
+
+	ctx, stop := context.WithTimeout(context.Background(), exampleTimeout)
+	defer stop()
+	nc := must(nats.Connect(server.ClientURL(), nats.Timeout(exampleTimeout)))
+	defer nc.Close()
+	js := must(jetstream.New(nc))
+	must(js.CreateStream(ctx, jetstream.StreamConfig{Name: "orders", Subjects: []string{"orders.>"}}))
+
+	publisher := natsjetstream.New(js, natsjetstream.Options{
+		Prepare: func(_ context.Context, p relay.Publication, m *nats.Msg) error {
+			m.Header.Set("ce-datacontenttype", "application/json")
+			m.Header.Set("ce-specversion", "1.0")
+			m.Header.Set("ce-source", "/shop")
+			m.Header.Set("ce-type", p.Effect.Kind)
+			m.Header.Set("ce-id", p.ID)
+			return nil
+		},
+	})
+
+	db := memory.New() // or a database
+	if err := relay.Send(ctx, db, relay.Message{Kind: "orders.placed", Payload: []byte(`{"id":"42"}`)}); err != nil {
+		log.Fatal(err)
+	}
+	go func() { _ = relay.New(db, publisher, relay.Options{}).Run(ctx) }()
+
+	consumer := must(js.CreateConsumer(ctx, "orders", jetstream.ConsumerConfig{AckPolicy: jetstream.AckExplicitPolicy}))
+	msg := must(consumer.Next(jetstream.FetchMaxWait(exampleTimeout), jetstream.FetchHeartbeat(time.Minute)))
+	fmt.Println(msg.Headers().Get("ce-source"), msg.Headers().Get("ce-type"))
+	// Output: /shop orders.placed
+}
+
 // Each order is handled once. A rejected message would become a dead letter in the database.
 func ExampleSource() {
 	folder := must(os.MkdirTemp("", "nats"))

@@ -146,6 +146,30 @@ func TestQuotedCodeCompiles(t *testing.T) {
 	}
 }
 
+// The manual links to these Examples. Their code is also tested with crashes, or with another project's SDK, in
+// packages that can't import an Example and so have a copy.
+func TestCopiesOfExamplesAreCurrent(t *testing.T) {
+	t.Chdir(root)
+	const snippets, cloudEvents = "internal/testing/repo/snippets/", "internal/testing/suites/consumers/cloudevents_test.go"
+	for _, c := range []struct{ example, beginning, copied string }{
+		{"eventlog/example_cursor_test.go", "func readLog(", snippets + "events_cursor_test.go"},
+		{"eventlog/example_cursor_test.go", "func applyPage(", snippets + "events_cursor_test.go"},
+		{"eventlog/example_import_test.go", "func importIntoLog(", snippets + "events_import_test.go"},
+		{"durable/example_names_test.go", "func claimName(", snippets + "owners_names_test.go"},
+		{"durable/example_log_test.go", "func copyToLog[", snippets + "owners_events_test.go"},
+		{"relay/example_cloudevents_test.go", "publisher := ", cloudEvents},
+		{"brokers/natsjetstream/example_send_test.go", "publisher := ", cloudEvents},
+	} {
+		example, err := os.ReadFile(c.example)
+		require.NoError(t, err)
+		// The code ends at the first closing brace that is indented like its beginning.
+		first := regexp.MustCompile(`(?m)^(\t*)` + regexp.QuoteMeta(c.beginning)).FindSubmatchIndex(example)
+		require.NotNil(t, first, "%s lacks %q", c.example, c.beginning)
+		code, _, _ := strings.Cut(string(example[first[0]:]), "\n"+string(example[first[2]:first[3]])+"}")
+		assert.NoError(t, goBlock{source: c.copied, code: code}.check(), "%s differs from %s", c.copied, c.example)
+	}
+}
+
 func TestQuotationKeepsLinesAndOrder(t *testing.T) {
 	const source = "a()\nx()\na()\n\tb()   // why\n\nrequire.NoError(t, err)\nc()\nd()\n"
 	for code, isQuoted := range map[string]bool{

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/eventlog"
 	sqlite "github.com/countersign/countersign/internal/testing/harness/recipe"
@@ -26,50 +27,46 @@ func rankEvent(ctx context.Context, tx *sqlite.Tx, e eventlog.Recorded) error {
 	return err
 }
 
-// addLogReader reads the log in its order, and commits the rows of each page together with a cursor. The table
-// log_cursor has one row, whose columns start at 0. It returns the transaction that the reader repeats, for tests.
-//
-// If you reset the cursor to rebuild your rows, restart a process, or the loop waits for the next event. You get an
-// *eventlog.IncarnationError if the namespace was dropped, and an *eventlog.AheadError if a restore has lost events
-// that you have seen.
-func addLogReader(
-	service *app.Service, db *sqlite.Store, updateRows func(context.Context, *sqlite.Tx, eventlog.Recorded) error,
-) func(context.Context, *sqlite.Tx) error {
-	ns := europe
-	var next eventlog.AwaitEvents
-	applyPage := func(ctx context.Context, tx *sqlite.Tx) error {
-		const lockCursor = "UPDATE log_cursor SET next = next RETURNING next, incarnation"
-		request := eventlog.ReadEvents{Sequence: eventlog.Log(ns), Limit: 100}
-		if err := tx.SQL.QueryRowContext(ctx, lockCursor).Scan(&request.From, &request.Incarnation); err != nil {
+// A rowUpdater writes your rows for one event.
+type rowUpdater func(context.Context, *sqlite.Tx, eventlog.Recorded) error
+
+// readLog is a copy from eventlog/example_cursor_test.go.
+func readLog(ctx context.Context, db *sqlite.Store, ns countersign.Namespace, updateRows rowUpdater) error {
+	for ctx.Err() == nil {
+		var next eventlog.AwaitEvents
+		err := db.InTx(ctx, func(ctx context.Context, tx *sqlite.Tx) (err error) {
+			next, err = applyPage(ctx, tx, ns, updateRows)
 			return err
+		})
+		if err == nil {
+			err = db.AwaitEvents(ctx, next)
 		}
-		page, err := tx.ReadEvents(ctx, request)
-		if err != nil {
-			return err
+		if err != nil && ctx.Err() == nil { // returning the error would stop the service
+			slog.ErrorContext(ctx, "reading the event log failed", "error", err)
+			time.Sleep(time.Second)
 		}
-		for _, e := range page.Events {
-			if err := updateRows(ctx, tx, e); err != nil {
-				return err
-			}
-		}
-		next = eventlog.AwaitEvents{Sequence: request.Sequence, From: page.Next, Incarnation: page.Incarnation}
-		_, err = tx.SQL.ExecContext(ctx, "UPDATE log_cursor SET next = ?, incarnation = ?", page.Next, page.Incarnation)
-		return err
 	}
-	service.Add(func(ctx context.Context) error {
-		for ctx.Err() == nil {
-			err := db.InTx(ctx, applyPage)
-			if err == nil {
-				err = db.AwaitEvents(ctx, next)
-			}
-			if err != nil && ctx.Err() == nil { // returning the error would stop the service
-				slog.ErrorContext(ctx, "reading the event log failed", "error", err)
-				time.Sleep(time.Second)
-			}
+	return nil
+}
+
+// applyPage is a copy from eventlog/example_cursor_test.go.
+func applyPage(ctx context.Context, tx *sqlite.Tx, ns countersign.Namespace, updateRows rowUpdater) (next eventlog.AwaitEvents, _ error) {
+	const lockCursor = "UPDATE log_cursor SET next = next RETURNING next, incarnation"
+	request := eventlog.ReadEvents{Sequence: eventlog.Log(ns), Limit: 100}
+	if err := tx.SQL.QueryRowContext(ctx, lockCursor).Scan(&request.From, &request.Incarnation); err != nil {
+		return next, err
+	}
+	page, err := tx.ReadEvents(ctx, request)
+	if err != nil {
+		return next, err
+	}
+	for _, e := range page.Events {
+		if err := updateRows(ctx, tx, e); err != nil {
+			return next, err
 		}
-		return nil
-	})
-	return applyPage
+	}
+	_, err = tx.SQL.ExecContext(ctx, "UPDATE log_cursor SET next = ?, incarnation = ?", page.Next, page.Incarnation)
+	return eventlog.AwaitEvents{Sequence: request.Sequence, From: page.Next, Incarnation: page.Incarnation}, err
 }
 
 func TestEventsOwnCursorWaitsAtAFailingEvent(t *testing.T) {
@@ -78,12 +75,13 @@ func TestEventsOwnCursorWaitsAtAFailingEvent(t *testing.T) {
 		log := newOrderLog(t, db)
 		var isRepaired atomic.Bool
 		service := app.New(db, app.Options{})
-		addLogReader(service, sqlite.StoreOf(db), func(ctx context.Context, tx *sqlite.Tx, e eventlog.Recorded) error {
+		updateRows := func(ctx context.Context, tx *sqlite.Tx, e eventlog.Recorded) error {
 			if e.Source == "b" && !isRepaired.Load() {
 				return errors.New("the function has a bug")
 			}
 			return rankEvent(ctx, tx, e)
-		})
+		}
+		service.Add(func(ctx context.Context) error { return readLog(ctx, sqlite.StoreOf(db), europe, updateRows) })
 		ctx, stop := newRunContext(t)
 		ended := make(chan error, 1)
 		go func() { ended <- service.Run(ctx) }()

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/receipt"
@@ -25,12 +26,8 @@ type oldEvent struct {
 
 type oldEventReader func(ctx context.Context, after string) ([]oldEvent, error)
 
-// importIntoLog appends the events of another event store to the log, in batches. Each batch gets a receipt with its
-// last old position, so a repetition goes on after the batches that are stored.
-//
-// Register the event types first, and set Subject on events with personal data.
-func importIntoLog(ctx context.Context, db receipt.Store, readOld oldEventReader) error {
-	ns := europe
+// importIntoLog is a copy from eventlog/example_import_test.go.
+func importIntoLog(ctx context.Context, db receipt.Store, ns countersign.Namespace, readOld oldEventReader) error {
 	errDone := errors.New("no more events")
 	for after := ""; ; {
 		batch := receipt.Effect{Key: receipt.Key{Namespace: ns, Occurrence: "import", Effect: "after-" + after}}
@@ -73,11 +70,11 @@ func TestEventsImportResumes(t *testing.T) {
 	ctx := t.Context()
 	db := countersigntest.Memory(t).Open()
 	log := newOrderLog(t, db)
-	require.NoError(t, importIntoLog(ctx, db, readInBatches(oldEvents[:1], 2)))
+	require.NoError(t, importIntoLog(ctx, db, europe, readInBatches(oldEvents[:1], 2)))
 	loseConnection := func(context.Context, string) ([]oldEvent, error) { return nil, io.EOF }
-	require.ErrorIs(t, importIntoLog(ctx, db, loseConnection), io.EOF)
-	require.NoError(t, importIntoLog(ctx, db, readInBatches(oldEvents, 2)), "the old store has grown")
-	require.NoError(t, importIntoLog(ctx, db, readInBatches(oldEvents, 1)), "the batches have another size")
+	require.ErrorIs(t, importIntoLog(ctx, db, europe, loseConnection), io.EOF)
+	require.NoError(t, importIntoLog(ctx, db, europe, readInBatches(oldEvents, 2)), "the old store has grown")
+	require.NoError(t, importIntoLog(ctx, db, europe, readInBatches(oldEvents, 1)), "the batches have another size")
 
 	var imported []oldEvent
 	for e, err := range log.Events(ctx, 0, eventlog.Filter{}) {

@@ -13,16 +13,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// copyToLog appends an owner's new events to the event log. Call it with log.In(tx) and the events of HandleEvents.
-// Register the event type "order-changed" with the schema true, in a generation for each Version of the machine.
-// Readers get an event back with the codec's Decode.
-func copyToLog(ctx context.Context, log *eventlog.Client, owner string, events []Event) error {
+// copyToLog is a copy from durable/example_log_test.go.
+func copyToLog[S, C, E any](ctx context.Context, log *eventlog.Client, m durable.Machine[S, C, E], owner string, events []E) error {
 	for _, event := range events {
-		content, err := orderMachine.Codecs[0].Encode(&event) // {"type":"paid","data":{"Cents":1999}}
+		content, err := m.Codecs[0].Encode(&event)
 		if err != nil {
 			return err
 		}
-		copied := eventlog.Event{Type: "order-changed", Generation: orderMachine.Version, Source: owner, Content: content}
+		copied := eventlog.Event{Type: "owner-changed", Generation: m.Version, Source: owner, Content: content}
 		if _, err := log.Append(ctx, copied); err != nil {
 			return err
 		}
@@ -32,14 +30,14 @@ func copyToLog(ctx context.Context, log *eventlog.Client, owner string, events [
 
 func TestOwnersCopyToTheLog(t *testing.T) {
 	db := openShop(t, changesTable)
-	_, err := db.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "order-changed", Schema: []byte("true")}}})
+	_, err := db.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "owner-changed", Schema: []byte("true")}}})
 	require.NoError(t, err)
 	log := eventlog.NewClient(db, eventlog.Log(europe))
 	for _, owner := range []string{"order-2", "order-2", "order-1"} {
 		require.NoError(t, db.InTx(t.Context(), func(ctx context.Context, tx *sqlite.Tx) error {
 			_, events, err := newOrderHost(tx).HandleEvents(ctx, durable.Grant{Owner: owner}, durable.Inbox{ID: "1"}, Pay{Cents: 1999})
 			require.NoError(t, err)
-			return copyToLog(ctx, log.In(tx), owner, events)
+			return copyToLog(ctx, log.In(tx), orderMachine, owner, events)
 		}))
 	}
 	var sources []string

@@ -16,10 +16,7 @@ import (
 
 const namesTable = "CREATE TABLE names (name TEXT PRIMARY KEY, owner TEXT UNIQUE)"
 
-// claimName gives a name to one owner. Inside once.Do, call it for each event that sets a name, and return its error.
-// To free a name, as when an account is closed, delete its row.
-//
-// On MongoDB, make the name the document's _id, and refuse if the insert returns a duplicate key error.
+// claimName is a copy from durable/example_names_test.go.
 func claimName(ctx context.Context, tx *sqlite.Tx, owner, name string) error {
 	if _, err := tx.SQL.ExecContext(ctx, "DELETE FROM names WHERE owner = ?", owner); err != nil { // its old name
 		return err

@@ -35,7 +35,7 @@ func TestRecipeCopyIntoTheLog(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				return copyToLog(ctx, log.In(tx), owner, events)
+				return copyToLog(ctx, log.In(tx), orderMachine, owner, events)
 			})
 			if durable.RefusesDelivery(err) {
 				return nil
@@ -45,7 +45,7 @@ func TestRecipeCopyIntoTheLog(t *testing.T) {
 	}
 	recipe.Recipe{
 		Deploy: func(p *recipe.Process) error {
-			types := []eventlog.EventType{{ID: "order-changed", Schema: []byte("true")}}
+			types := []eventlog.EventType{{ID: "owner-changed", Schema: []byte("true")}}
 			_, err := p.DB.RegisterEventTypes(context.Background(), eventlog.RegisterEventTypes{EventStore: "shop", Types: types})
 			return err
 		},
@@ -59,7 +59,7 @@ func TestRecipeCopyIntoTheLog(t *testing.T) {
 
 func TestRecipeImportIntoTheLog(t *testing.T) {
 	runImport := func(ctx context.Context, p *recipe.Process, _ time.Time) error {
-		return importIntoLog(ctx, p.DB, readInBatches(oldEvents, 2))
+		return importIntoLog(ctx, p.DB, europe, readInBatches(oldEvents, 2))
 	}
 	recipe.Recipe{
 		Deploy: registerOrderEvents,
@@ -75,8 +75,13 @@ func TestRecipeReaderWithItsOwnCursor(t *testing.T) {
 	recipe.Recipe{
 		Tables: cursorTables,
 		Deploy: func(p *recipe.Process) error {
-			applyPage := addLogReader(p.Service, p.DB, rankEvent)
-			p.CatchUp = func(ctx context.Context) error { return p.DB.InTx(ctx, applyPage) }
+			p.Service.Add(func(ctx context.Context) error { return readLog(ctx, p.DB, europe, rankEvent) })
+			p.CatchUp = func(ctx context.Context) error {
+				return p.DB.InTx(ctx, func(ctx context.Context, tx *sqlite.Tx) error {
+					_, err := applyPage(ctx, tx, europe, rankEvent)
+					return err
+				})
+			}
 			return registerOrderEvents(p)
 		},
 		Steps: []recipe.Step{recipe.At(0, invoiceMessage("a", 100), invoiceMessage("b", 5))},
