@@ -11,15 +11,20 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/idempotency"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
@@ -172,6 +177,8 @@ func measure[T recorder](ctx context.Context, db backend[T], rows engine.Store, 
 				return err
 			})
 		}},
+		{"a message that `ack.Once` has answered", false, func() error { return consume(ctx, db, text) }},
+		{"an HTTP request with its response", false, func() error { return serve(ctx, db, data) }},
 		{"a job, waiting", false, func() error {
 			return db.InTx(ctx, func(ctx context.Context, tx T) error {
 				for i := range *count {
@@ -186,6 +193,13 @@ func measure[T recorder](ctx context.Context, db backend[T], rows engine.Store, 
 		{"the same job, after `retention.Policy.Jobs`", true, func() error {
 			_, err := retention.PruneAll(ctx, db, retention.Policy{Jobs: time.Nanosecond}, nil)
 			return err
+		}},
+		{"an outbox message with its own key, published", false, func() error {
+			err := each(func(i int) error { return relay.Send(ctx, db, relay.Message{Kind: "mail", Key: id(i), Payload: data}) })
+			if err != nil {
+				return err
+			}
+			return publish(ctx, db)
 		}},
 		{"a message to an owner: its event and inbox record", false, func() error {
 			return each(func(i int) error { return commit(i, "order-") })
@@ -273,6 +287,69 @@ func together(n int, f func(i int) error) error {
 		}
 	}
 	return nil
+}
+
+// serve sends the requests of one caller to an idempotent handler. The handler is behind a router, as in most services,
+// because only a route with a pattern stores a second row.
+func serve[T recorder](ctx context.Context, db once.Database[T], body []byte) error {
+	handler := idempotency.Handler(db, func(w http.ResponseWriter, _ *http.Request, _ T) error {
+		w.Header().Set("Content-Type", "application/json")
+		_, err := w.Write(body)
+		return err
+	}, idempotency.Options{Caller: func(*http.Request) string { return "customer-7" }, On4xx: idempotency.RollBackRows})
+	mux := http.NewServeMux()
+	mux.Handle("POST /orders", handler)
+	return each(func(i int) error {
+		request := httptest.NewRequestWithContext(ctx, http.MethodPost, "/orders", http.NoBody)
+		request.Header.Set("Idempotency-Key", id(i))
+		response := httptest.NewRecorder()
+		mux.ServeHTTP(response, request)
+		if response.Code != http.StatusOK {
+			return fmt.Errorf("status %d: %s", response.Code, response.Body)
+		}
+		return nil
+	})
+}
+
+// consume lets ack.Once answer the messages of a [broker].
+func consume[T recorder](ctx context.Context, db once.Database[T], answer string) error {
+	var source broker
+	handle := func(context.Context, T, ack.Message) (string, error) { return answer, nil }
+	if err := ack.Once(ctx, &source, db, "ship-order", handle, ack.Options{}); !errors.Is(err, countersign.ErrClosed) {
+		return err
+	}
+	if acked := source.acked.Load(); acked != int64(*count) {
+		return fmt.Errorf("only %d messages were acknowledged", acked)
+	}
+	return nil
+}
+
+// A broker delivers each message once, with a kind and a timestamp, and then ends.
+type broker struct{ sent, acked atomic.Int64 }
+
+func (*broker) Confirms() bool { return true }
+
+func (b *broker) Receive(context.Context) (ack.Delivery, error) {
+	i := int(b.sent.Add(1))
+	if i > *count {
+		return nil, countersign.ErrClosed
+	}
+	return delivery{b, ack.Message{ID: id(i), Key: id(i), Kind: "orders.placed", PublishedAt: time.Now()}}, nil
+}
+
+type delivery struct {
+	broker  *broker
+	message ack.Message
+}
+
+func (d delivery) Message() ack.Message                            { return d.message }
+func (delivery) Nack(context.Context, string, time.Duration) error { return nil }
+func (delivery) Extend(context.Context) error                      { return nil }
+func (delivery) Reject(context.Context, string) error              { return nil }
+
+func (d delivery) Ack(context.Context) (bool, error) {
+	d.broker.acked.Add(1)
+	return true, nil
 }
 
 func complete(ctx context.Context, db store.Backend, scope countersign.Scope) error {
