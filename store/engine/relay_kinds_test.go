@@ -26,14 +26,15 @@ func commitOwnersOfKind(t *testing.T, db engine.Store, kind string, owners int) 
 	}
 }
 
-// A pollCounter counts the rows that are read outside of transactions.
+// A pollCounter counts the reads outside of transactions, and their rows.
 type pollCounter struct {
 	driver.Driver
-	rows int
+	calls, rows int
 }
 
 func (c *pollCounter) Read(ctx context.Context, reads ...*driver.Read) error {
 	err := c.Driver.Read(ctx, reads...)
+	c.calls++
 	for _, r := range reads {
 		c.rows += r.Found.Len()
 	}
@@ -54,6 +55,36 @@ func TestClaimBehindABacklogReadsNoMoreIfItGrows(t *testing.T) {
 		return c.rows
 	}
 	assert.Equal(t, rowsBehind(100), rowsBehind(1000))
+}
+
+// A walk reads ahead the pages that the last one has needed. New kinds turn up before, between and behind these.
+func TestPagesThatAreReadAheadHideNoKind(t *testing.T) {
+	c := &pollCounter{Driver: engine.DriverOf(usedStore(t).Store)}
+	db := engine.New(c, engine.Options{BusyTimeout: time.Minute})
+	limits := map[string]int{"b": 0, "d": 0}
+	claim := func() (kinds []string) {
+		claimed, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Owners: 5, KindLimits: limits, Lease: relay.MaxLease})
+		require.NoError(t, err)
+		for _, owner := range claimed {
+			kinds = append(kinds, owner.Publications[0].Effect.Kind)
+		}
+		return kinds
+	}
+	commitOwnersOfKind(t, db, "b", 40)
+	commitOwnersOfKind(t, db, "d", 40)
+	require.Empty(t, claim())
+	c.calls = 0
+	require.Empty(t, claim())
+	assert.Equal(t, 1, c.calls, "for three pages")
+
+	for _, kind := range []string{"a", "c", "e"} {
+		commitOwnersOfKind(t, db, kind, 1)
+		assert.Equal(t, []string{kind}, claim())
+	}
+	limits["bb"] = 0
+	commitOwnersOfKind(t, db, "bb", 40)
+	commitOwnersOfKind(t, db, "bc", 1)
+	assert.Equal(t, []string{"bc"}, claim(), "behind a new backlog")
 }
 
 // One walk covers only some of these kinds, and the next one goes on from there.

@@ -67,6 +67,25 @@ func TestOutboxCountsReadNoPublishedMessages(t *testing.T) {
 	})
 }
 
+func TestClaimOfAKeyReadsNoMoreOfALongerBacklog(t *testing.T) {
+	onEachBackend(t, func(t *testing.T, db *meteredDB) {
+		ctx := t.Context()
+		s := db.newProcess()
+		costBehind := func(more int) readCost {
+			require.NoError(t, relay.Send(ctx, s, slices.Repeat([]relay.Message{{Kind: "stock", Key: "a"}}, more)...))
+			return db.costOf(func() {
+				claimed, err := s.ClaimEffects(ctx, relay.ClaimEffects{Relay: "r", Effects: 10})
+				require.NoError(t, err)
+				require.NoError(t, errorOf(s.SettleEffects(ctx, published(claimed[0]))))
+			})
+		}
+		costBehind(30) // the first claim also checks the store's id
+		before, after := costBehind(10), costBehind(500)
+		assert.Equal(t, before.statements, after.statements)
+		assert.Equal(t, before.rows, after.rows)
+	})
+}
+
 func TestLastRunsReadNoMoreOfMoreRuns(t *testing.T) {
 	onEachBackend(t, func(t *testing.T, db *meteredDB) {
 		ctx := t.Context()

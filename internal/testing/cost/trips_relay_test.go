@@ -84,3 +84,26 @@ func TestRoundTripsOfACommitBesideARelayOfAnotherProcess(t *testing.T) {
 		}
 	})
 }
+
+// Due keys and leased keys both fill the page of a relay for all kinds, which must then look behind it for other kinds.
+func TestClaimForAllKindsTakesNoMoreRoundTripsBehindAFullPage(t *testing.T) {
+	onBothServers(t, func(t *testing.T, newDeployment func(*testing.T) deployment) {
+		d := newDeployment(t)
+		b := batchBench{T: t, process: d.Open(), deployment: d}
+		claimNew := func(kinds ...string) int {
+			return fewestTrips(4, 0, func() int {
+				b.send(newKeys(1))
+				return b.tripsOf(func() {
+					claimed, err := b.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "relay", Kinds: kinds})
+					require.NoError(t, err)
+					require.Len(t, claimed, 1)
+				})
+			})
+		}
+		b.send(newKeys(2 * manyKeys))
+		b.claimMessages(2 * manyKeys)
+		assert.Equal(t, claimNew("orders.placed"), claimNew(), "leased keys")
+		b.send(newKeys(2 * manyKeys))
+		assert.Equal(t, claimNew("orders.placed"), claimNew(), "due keys")
+	})
+}

@@ -6,11 +6,14 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // dueColumns tell when an owner is due, whether attempts of it were lost, and whether it is busy.
@@ -28,7 +31,11 @@ const (
 	fewPages  = 4 // after which it ends if the claim has enough
 	mostPages = 16
 	walkPause = 100 * time.Millisecond // after a walk that has not seen all kinds
+
+	maxPathSteps = 256 // of a [walkPath]
 )
+
+const afterAllTimes = math.MaxInt64
 
 // A dueSearch finds the owners that are due for a claim, without a transaction. What it reads follows the size of the claim, and
 // neither the length of the backlog nor the number of kinds.
@@ -88,40 +95,110 @@ func (s *dueSearch) run(ctx context.Context, takesShortcut bool) (err error) {
 	return err
 }
 
-// walk reads the index for a relay of all kinds. Unless there is a backlog, one page has all of it. Otherwise the next
-// page begins behind the kind that has filled this one, so that a backlog hides no other kind. If there are too many
-// pages, the next walk goes on where this one has ended.
+// walk reads the index for a relay of all kinds. Unless a backlog or many leases fill it, one page has all of it.
+// Otherwise the next page begins behind the kind that has filled this one, so that a backlog hides no other kind. If
+// there are too many pages, the next walk goes on where this one has ended.
+//
+// The pages that earlier walks have needed come in one round trip: see [walkPath].
 func (s *dueSearch) walk(ctx context.Context) error {
 	resumed := s.walkedTo.Swap(nil)
-	after := *cmp.Or(resumed, new(schema.BeforeDueOwners()))
+	after := *cmp.Or(resumed, &firstCursor)
+	var ahead []walkPage // read, but not added yet
 	for n := 0; n < mostPages && (n < fewPages || !s.hasEnough()); n++ {
-		page := table.Find(firstDue, after)
-		page.Limit = s.limit
-		counts, err := s.read(ctx, page)
+		if len(ahead) == 0 || ahead[0].after != after {
+			var err error
+			if ahead, err = s.readPath(ctx, after, fewPages-n); err != nil {
+				return err
+			}
+		}
+		page := ahead[0].owners
+		ahead = ahead[1:]
+		counts := s.due.add(page.Rows(), nil, s.request)
+		if page.Found.Len() < page.Limit/2 { // a fuller page may well overflow again
+			s.path.forget(after)
+		}
 		switch {
-		case err != nil || page.Found.Len() < page.Limit && resumed == nil:
-			return err
+		case page.Found.Len() < page.Limit && resumed == nil:
+			return nil
 		case page.Found.Len() < page.Limit:
-			after, resumed = schema.BeforeDueOwners(), nil
+			after, resumed = firstCursor, nil
 			continue
 		}
 		last := page.Row(page.Limit - 1)
 		kind := last.Kind()
 		hasMore := last.IsDue(s.due.now) && s.room(kind) > 0
 		s.due.hasMore = s.due.hasMore || hasMore
-		after = behindKind(kind)
+		next := walkCursor{kind, afterAllTimes}
 		if hasMore && page.Row(0).Kind() != kind && counts[kind] <= min(s.room(kind), s.request.Owners) {
-			after = schema.DueCursor(kind, time.UnixMicro(beforeAllTimes)) // the page had only the beginning of that kind
+			next.at = beforeAllTimes // the page had only the beginning of that kind
 		}
+		s.path.remember(after, next)
+		after = next
 	}
-	s.walkedTo.Store(&after)
+	s.walkedTo.Store(new(after))
 	s.due.next = min(s.due.next, walkPause)
 	return nil
 }
 
+// A walkCursor is a position in the index of due owners.
+type walkCursor struct {
+	kind string
+	at   int64 // in microseconds
+}
+
+var firstCursor = walkCursor{at: math.MinInt64}
+
+// A walkPage has the owners that follow a cursor.
+type walkPage struct {
+	after  walkCursor
+	owners *table.Read[schema.OwnerRow]
+}
+
+// A walkPath remembers where walks have gone on after a full page. It only decides what is read ahead: a walk uses such
+// a page only if it begins at the walk's own next cursor. So a path that is out of date costs a read, and hides nothing.
+// It is safe for concurrent use.
+type walkPath struct {
+	mu   sync.Mutex
+	next map[walkCursor]walkCursor
+}
+
+func (p *walkPath) remember(from, to walkCursor) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.next) >= maxPathSteps {
+		clear(p.next)
+	}
+	txn.Put(&p.next, from, to)
+}
+
+func (p *walkPath) forget(from walkCursor) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.next, from)
+}
+
+func (p *walkPath) follow(from walkCursor) (to walkCursor, isKnown bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	to, isKnown = p.next[from]
+	return to, isKnown
+}
+
+// readPath reads the page after a cursor, and those that have followed it before, up to maxPages in all.
+func (s *dueSearch) readPath(ctx context.Context, after walkCursor, maxPages int) (pages []walkPage, _ error) {
+	var reads []*driver.Read
+	for isKnown := true; isKnown && len(pages) < max(maxPages, 1); after, isKnown = s.path.follow(after) {
+		owners := table.Find(firstDue, schema.DueCursor(after.kind, time.UnixMicro(after.at)))
+		owners.Limit = s.limit
+		pages = append(pages, walkPage{after, owners})
+		reads = append(reads, &owners.Read)
+	}
+	return pages, s.read(ctx, reads...)
+}
+
 // behindKind returns a cursor that comes after the due owners of a kind.
 func behindKind(kind string) schema.OwnerRow {
-	return schema.DueCursor(kind, time.UnixMicro(math.MaxInt64))
+	return schema.DueCursor(kind, time.UnixMicro(afterAllTimes))
 }
 
 // readKinds adds owners of the kinds that have room, from a random one on, until the claim has enough. Several kinds
@@ -135,10 +212,10 @@ func (s *dueSearch) readKinds(ctx context.Context, kinds []string) error {
 		for _, kind := range group {
 			page.Add(schema.DueCursor(kind, time.UnixMicro(s.look.bound(dueRange{kind: kind}, &page.Read))))
 		}
-		counts, err := s.read(ctx, page)
-		if err != nil {
+		if err := s.read(ctx, &page.Read); err != nil {
 			return err
 		}
+		counts := s.due.add(page.Rows(), nil, s.request)
 		size := len(group)
 		full := slices.DeleteFunc(group, func(kind string) bool { return counts[kind] < page.Limit })
 		s.due.hasMore = s.due.hasMore || len(full) > 0
@@ -163,9 +240,9 @@ func (s *dueSearch) hasEnough() bool {
 	return total >= s.request.Owners
 }
 
-// read adds a page of owners, and returns how many of each kind are due. The first read also looks at the first timers,
-// and into the gaps of a shortcut.
-func (s *dueSearch) read(ctx context.Context, page *table.Read[schema.OwnerRow]) (counts map[string]int, err error) {
+// read fills in pages of owners, which the caller adds. The first read also adds the first timers, and the owners in the
+// gaps of a shortcut.
+func (s *dueSearch) read(ctx context.Context, pages ...*driver.Read) (err error) {
 	timers, gaps := table.Find(timersOfKind), table.Find(firstDue)
 	switch {
 	case s.hasReadTimers:
@@ -180,12 +257,12 @@ func (s *dueSearch) read(ctx context.Context, page *table.Read[schema.OwnerRow])
 	}
 	timers.Limit = 1
 	s.hasReadTimers = true
-	if err := s.db.Read(ctx, &page.Read, &timers.Read, &gaps.Read); err != nil {
-		return nil, err
+	if err := s.db.Read(ctx, append(pages, &timers.Read, &gaps.Read)...); err != nil {
+		return err
 	}
 	if s.due.now, err = s.db.Now(ctx); err != nil {
-		return nil, err
+		return err
 	}
-	s.due.add(gaps.Rows(), nil, s.request)
-	return s.due.add(page.Rows(), timers.Rows(), s.request), nil
+	s.due.add(gaps.Rows(), timers.Rows(), s.request)
+	return nil
 }
