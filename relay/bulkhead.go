@@ -223,6 +223,13 @@ func (b *bulkhead) release(p *place) {
 	b.drop(p)
 }
 
+// isEmpty reports whether no place is held.
+func (b *bulkhead) isEmpty() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.held == 0
+}
+
 // awaitRelease waits until a place was freed since the last offer, but not longer than the limit.
 func (b *bulkhead) awaitRelease(ctx context.Context, limit time.Duration) { await(ctx, b.freed, limit) }
 

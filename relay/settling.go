@@ -36,9 +36,10 @@ type settling struct {
 	left  chan struct{} // has a value after a task has left
 	tasks atomic.Int64
 
-	mu    sync.Mutex
-	group []*task       // that still takes tasks
-	full  chan struct{} // of that group
+	mu         sync.Mutex
+	group      []*task       // that still takes tasks
+	full       chan struct{} // has a value if that group should wait for no more tasks
+	hasBacklog bool          // an owner of that group probably has more effects, which nobody can claim until it is settled
 }
 
 func newSettling(r *run) *settling {
@@ -53,12 +54,13 @@ func (s *settling) add(t *task) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.group = append(s.group, t)
-	switch len(s.group) {
-	case 1:
-		s.full = make(chan struct{})
+	if len(s.group) == 1 {
+		s.full, s.hasBacklog = make(chan struct{}, 1), false
 		go s.gather(s.full)
-	case fullGroup:
-		close(s.full)
+	}
+	s.hasBacklog = s.hasBacklog || len(t.outcome.Results) == MaxEffects
+	if len(s.group) == fullGroup || s.hasBacklog && t.bulkhead.isEmpty() {
+		notify(s.full)
 	}
 }
 
