@@ -2,7 +2,10 @@ package postgres_test
 
 import (
 	"context"
+	"errors"
 	"strconv"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/countersign/countersign"
@@ -15,20 +18,25 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+func requireStrings(t *testing.T, other *postgres.Store) {
+	t.Helper()
+	ship := trigger.Trigger{ID: "ship", Schema: []byte(`{"type":"string"}`)}
+	_, err := other.RegisterTriggers(t.Context(), trigger.RegisterTriggers{Triggers: []trigger.Trigger{ship}})
+	require.NoError(t, err)
+}
+
+func deleteQueue(t *testing.T, other *postgres.Store) {
+	t.Helper()
+	_, err := other.Pool().Exec(t.Context(), "TRUNCATE countersign.queues, countersign.queue_triggers, countersign.occurrences, countersign.occurrence_ids")
+	require.NoError(t, err)
+}
+
 // tx.Record reads nothing once it knows its trigger. Whatever has changed since, the committed run of the handler has got
 // the verdict that a read would have given.
 func TestDeferredRecordGetsTheVerdictOfARead(t *testing.T) {
 	tier.Slow(t)
 	parallel(t)
 	scope := countersign.DefaultScope()
-	requireStrings := func(t *testing.T, other *postgres.Store) {
-		_, err := other.RegisterTriggers(t.Context(), trigger.RegisterTriggers{EventStore: scope.EventStore, Triggers: []trigger.Trigger{{ID: "ship", Schema: []byte(`{"type":"string"}`)}}})
-		require.NoError(t, err)
-	}
-	deleteQueue := func(t *testing.T, other *postgres.Store) {
-		_, err := other.Pool().Exec(t.Context(), "TRUNCATE countersign.queues, countersign.queue_triggers, countersign.occurrences, countersign.occurrence_ids")
-		require.NoError(t, err)
-	}
 	for name, tt := range map[string]struct {
 		change     func(*testing.T, *postgres.Store)
 		id         string
@@ -75,4 +83,81 @@ func TestDeferredRecordGetsTheVerdictOfARead(t *testing.T) {
 			})
 		}
 	}
+}
+
+// shipping is the kind that [openDeferring] has recorded by its name.
+var shipping = occurrence.Define[int]("ship", occurrence.JobOptions{})
+
+// shipTyped records a job with an id in a handler, which goes on after a refusal.
+func shipTyped(ctx context.Context, s *postgres.Store, id string, payload int) (job occurrence.Recorded, runs int, err error) {
+	err = s.InTx(ctx, func(ctx context.Context, tx *postgres.Tx) error {
+		runs++
+		var refusal error
+		job, refusal = shipping.Record(ctx, tx, payload, &occurrence.RecordOptions{ID: id})
+		job.Err = refusal
+		_, err := tx.PGX.Exec(ctx, insertSale)
+		return err
+	})
+	return job, runs, err
+}
+
+// Job.Record with an id reads nothing either, but its handler gets the right verdict in the first run.
+func TestTriedRecordGetsItsVerdictAtOnce(t *testing.T) {
+	tier.Slow(t)
+	parallel(t)
+	for name, tt := range map[string]struct {
+		change                 func(*testing.T, *postgres.Store)
+		id                     string
+		payload, jobs          int
+		isDuplicate, isRefused bool
+	}{
+		"new job":                    {id: "new", jobs: countedCalls + 1},
+		"duplicate":                  {id: "1", payload: 1, isDuplicate: true, jobs: countedCalls},
+		"another payload":            {id: "1", payload: 2, isRefused: true, jobs: countedCalls},
+		"the schema has changed":     {change: requireStrings, id: "new", isRefused: true, jobs: countedCalls},
+		"the queue has been deleted": {change: deleteQueue, id: "1", jobs: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dsn := suiteDatabase(t, serverDSN(t))
+			s := openDeferring(t, dsn)
+			_, _, err := shipTyped(t.Context(), s.Store, "0", 0) // the kind registers itself
+			require.NoError(t, err)
+			if tt.change != nil {
+				tt.change(t, openApplication(t, dsn, postgres.Options{BusyTimeout: patience}).Store)
+			}
+			job, runs, err := shipTyped(t.Context(), s.Store, tt.id, tt.payload)
+			require.NoError(t, err)
+			assert.Equal(t, 1, runs)
+			assert.Equal(t, tt.isDuplicate, job.AlreadyRecorded)
+			assert.Equal(t, tt.isRefused, job.Err != nil)
+			page, err := s.ListOccurrences(t.Context(), occurrence.ListOccurrences{Scope: countersign.DefaultScope(), State: occurrence.Waiting})
+			require.NoError(t, err)
+			assert.Len(t, page.Occurrences, tt.jobs)
+		})
+	}
+}
+
+func TestHandlersThatRaceForAnIDRunOnce(t *testing.T) {
+	tier.Slow(t)
+	parallel(t)
+	const ids, rivals = 20, 3
+	s := openDeferring(t, suiteDatabase(t, serverDSN(t)))
+	before := s.sales(t)
+	var winners atomic.Int64
+	for n := range ids {
+		var race sync.WaitGroup
+		for range rivals {
+			race.Go(func() {
+				job, runs, err := shipTyped(t.Context(), s.Store, "race"+strconv.Itoa(n), n)
+				assert.NoError(t, errors.Join(err, job.Err))
+				assert.Equal(t, 1, runs)
+				if !job.AlreadyRecorded {
+					winners.Add(1)
+				}
+			})
+		}
+		race.Wait()
+	}
+	assert.EqualValues(t, ids, winners.Load())
+	assert.Equal(t, before+ids*rivals, s.sales(t))
 }
