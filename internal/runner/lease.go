@@ -36,10 +36,12 @@ type Lease struct {
 
 	mu      sync.Mutex
 	asked   time.Time     // when the request was sent that the store has granted last
-	renewed chan struct{} // closed by the next renewal
-	expiry  *timer.Timer
-	renewal *timer.Timer // the next one
-	err     error        // of the last Renew
+	renewed chan struct{} // closed by the next renewal; nil until somebody waits for that
+	expiry  *timer.Timer  // nil until the first renewal is due, which most leases don't live to see
+	renewal *timer.Timer  // the next one
+	err     error         // of the last Renew
+
+	isClosed bool
 }
 
 // Hold keeps a lease that the store has granted, and renews it until [Lease.Close] or until ctx
@@ -47,10 +49,9 @@ type Lease struct {
 // or with the lease.
 func Hold(ctx context.Context, asked time.Time, terms Terms) (context.Context, *Lease) {
 	held, end := context.WithCancelCause(ctx)
-	l := &Lease{terms: terms, end: end, ended: make(chan struct{}), held: held, busy: make(chan struct{}, 1), asked: asked, renewed: make(chan struct{})}
+	l := &Lease{terms: terms, end: end, ended: make(chan struct{}), held: held, busy: make(chan struct{}, 1), asked: asked}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.expiry = timer.AfterFunc(l.left(), l.expire)
 	l.renewal = timer.AfterFunc(l.untilRenewal(), l.keep)
 	return held, l
 }
@@ -70,11 +71,15 @@ func (l *Lease) Ready(ctx context.Context) error {
 			return context.Cause(ctx)
 		}
 		l.mu.Lock()
-		fresh, renewed := time.Since(l.asked) < l.terms.Length/2, l.renewed
-		l.mu.Unlock()
-		if fresh {
+		if time.Since(l.asked) < l.terms.Length/2 {
+			l.mu.Unlock()
 			return nil
 		}
+		if l.renewed == nil {
+			l.renewed = make(chan struct{})
+		}
+		renewed := l.renewed
+		l.mu.Unlock()
 		select {
 		case <-renewed:
 		case <-ctx.Done():
@@ -90,9 +95,13 @@ func (l *Lease) Renewed(asked time.Time) {
 		return
 	}
 	l.asked, l.err = asked, nil
-	l.expiry.Reset(l.left())
-	close(l.renewed)
-	l.renewed = make(chan struct{})
+	if l.expiry != nil {
+		l.expiry.Reset(l.left())
+	}
+	if l.renewed != nil {
+		close(l.renewed)
+		l.renewed = nil
+	}
 }
 
 // Ended returns a channel that is closed when the lease has expired or is lost. Unlike the
@@ -103,8 +112,11 @@ func (l *Lease) Ended() <-chan struct{} { return l.ended }
 func (l *Lease) Close() {
 	l.end(nil)
 	l.mu.Lock()
+	l.isClosed = true
 	l.renewal.Stop()
-	l.expiry.Stop()
+	if l.expiry != nil {
+		l.expiry.Stop()
+	}
 	l.mu.Unlock()
 	l.busy <- struct{}{} // waits for a renewal that is under way, whose context has ended
 	l.stall.Load().leave(l)
@@ -143,6 +155,9 @@ func (l *Lease) keep() {
 	}
 	defer func() { <-l.busy }()
 	l.mu.Lock()
+	if l.expiry == nil && !l.isClosed {
+		l.expiry = timer.AfterFunc(l.left(), l.expire)
+	}
 	pause := l.untilRenewal() // somebody may have called Renewed meanwhile
 	l.mu.Unlock()
 	failed := pause <= 0 && l.held.Err() == nil && !l.renew(l.held)

@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/binary"
 	"encoding/hex"
+	"errors"
 	"fmt"
+	"os"
 	"strconv"
 	"time"
 
@@ -126,17 +128,33 @@ type boundSession struct {
 }
 
 func (s boundSession) run(ctx context.Context, statements ...*pgsql.Statement) (err error) {
-	ctx, cancel := s.store.bounded(ctx)
-	defer cancel()
 	if s.conn.PgConn().TxStatus() != 'I' {
-		return s.session.run(ctx, statements...)
+		return s.runInTime(ctx, statements)
 	}
 	// The transaction's limit for waits is among the statements. To prepare them can wait before that,
 	// if somebody has locked a whole table.
 	started := time.Now()
-	stuck := s.store.unlessStuck(s.conn, s.store.options.BusyTimeout, func() { err = s.session.run(ctx, statements...) })
+	stuck := s.store.unlessStuck(s.conn, s.store.options.BusyTimeout, func() { err = s.runInTime(ctx, statements) })
 	if stuck && err != nil {
 		return &store.BusyError{Waited: time.Since(started), Err: err}
+	}
+	return err
+}
+
+// runInTime gives up on a silent server after the time of [Store.bounded]. It sets the socket's deadline, as pgx would
+// at the end of such a context, which saves a context and a timer in each round trip.
+func (s boundSession) runInTime(ctx context.Context, statements []*pgsql.Statement) error {
+	if s.conn.PgConn().IsBusy() { // pgx refuses the statements, and the deadline belongs to the user's open rows
+		return s.session.run(ctx, statements...)
+	}
+	socket := s.conn.PgConn().Conn()
+	_ = socket.SetDeadline(time.Now().Add(s.store.answerLimit())) // if the socket is closed, the statements fail
+	err := s.session.run(ctx, statements...)
+	if !s.conn.IsClosed() { // pgx closes a connection in the background, with a deadline of its own
+		_ = socket.SetDeadline(time.Time{})
+	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return fmt.Errorf("%w: %w", context.DeadlineExceeded, err)
 	}
 	return err
 }
