@@ -22,7 +22,8 @@ type completions struct {
 	last        time.Time // of the latest completion
 	streak      int
 	streakBegan time.Time
-	needed      int // the streak that begins a round
+	needed      int  // the streak that begins a round
+	hasPaid     bool // completions have come in the second half of the last round
 }
 
 func newCompletions(length time.Duration) completions {
@@ -63,12 +64,20 @@ func (c *completions) join() <-chan struct{} {
 	return c.round
 }
 
+// isStream reports whether jobs keep coming although their completions wait, so that no sender waits for them.
+func (c *completions) isStream() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.hasPaid && time.Since(c.last) < c.length
+}
+
 func (c *completions) endRound() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	close(c.round)
 	c.round = nil
-	if c.last.Sub(c.roundBegan) > c.length/2 {
+	c.hasPaid = c.last.Sub(c.roundBegan) > c.length/2
+	if c.hasPaid {
 		c.needed = leastSample
 		return
 	}

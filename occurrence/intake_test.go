@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -376,4 +377,63 @@ func TestCompletionsOfLeasedJobsHoldNoSenderUpForLong(t *testing.T) {
 		}
 		assert.Less(p, time.Since(began), jobs*3/2*time.Millisecond)
 	})
+}
+
+// A distantDriver takes a millisecond for each read outside a transaction, and counts them.
+type distantDriver struct {
+	driver.Driver
+	reads atomic.Int64
+}
+
+func (d *distantDriver) Read(ctx context.Context, reads ...*driver.Read) error {
+	d.reads.Add(1)
+	time.Sleep(time.Millisecond)
+	return d.Driver.Read(ctx, reads...)
+}
+
+func TestOnlyAFastStreamOfLeasedJobsWaitsForSharedChecks(t *testing.T) {
+	for name, tt := range map[string]struct {
+		gap, maxWait time.Duration
+		jobsPerRead  int
+	}{
+		"300 a second":   {gap: 3300 * time.Microsecond, maxWait: time.Millisecond},
+		"2,000 a second": {gap: 500 * time.Microsecond, maxWait: 13 * time.Millisecond, jobsPerRead: 15},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				const jobs = 600
+				base := memory.New()
+				defer base.Close()
+				distant := &distantDriver{Driver: engine.DriverOf(base.Store)}
+				db := engine.New(distant, engine.Options{BusyTimeout: time.Minute})
+				mail := occurrence.Define[time.Time]("mail", occurrence.JobOptions{})
+				worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
+				waits := make(chan time.Duration, jobs)
+				mail.Handle(worker, func(_ context.Context, sent time.Time, _ occurrence.Claimed) error {
+					waits <- time.Since(sent)
+					return nil
+				})
+				ctx, stop := context.WithCancel(t.Context())
+				var running sync.WaitGroup
+				running.Go(func() { _ = worker.Run(ctx) })
+				defer running.Wait()
+				defer stop()
+				send := func() (maxWait time.Duration) {
+					for range jobs {
+						_, err := mail.Record(ctx, db, time.Now(), nil)
+						require.NoError(t, err)
+						time.Sleep(tt.gap)
+					}
+					for range jobs {
+						maxWait = max(maxWait, <-waits)
+					}
+					return maxWait
+				}
+				send() // the worker catches up, and learns that its handlers are quick
+				distant.reads.Store(0)
+				assert.LessOrEqual(t, send(), tt.maxWait)
+				assert.LessOrEqual(t, int(distant.reads.Load())*tt.jobsPerRead, jobs)
+			})
+		})
+	}
 }
