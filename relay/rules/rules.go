@@ -28,9 +28,10 @@ type OwnerLease struct {
 
 // PublicationID returns the id under which an effect is published: a UUID of version 8.
 func PublicationID(storeID, owner, effect string) string {
-	sum := []byte(digest.Of("countersign/publication/v1", storeID, owner, effect))
-	sum[12], sum[16] = '8', "89ab"[sum[16]%4] // version and variant
-	return string(sum[:8]) + "-" + string(sum[8:12]) + "-" + string(sum[12:16]) + "-" + string(sum[16:20]) + "-" + string(sum[20:32])
+	const version = "8"
+	sum := digest.Of("countersign/publication/v1", storeID, owner, effect)
+	variant := "89ab"[sum[16]%4:][:1]
+	return sum[:8] + "-" + sum[8:12] + "-" + version + sum[13:16] + "-" + variant + sum[17:20] + "-" + sum[20:32]
 }
 
 // IsExhausted reports whether the first effect must be parked, because all of its attempts have failed, or

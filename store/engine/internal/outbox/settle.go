@@ -173,9 +173,11 @@ func lockSettled(ctx context.Context, tx driver.Tx, lock *table.Query[schema.Own
 		return nil, err
 	}
 	owners := make(map[int64]*settledOwner, len(byID))
-	for row := range locked.Each {
-		owners[row.Key] = &settledOwner{OwnerRow: row}
-		byID[row.ID] = owners[row.Key]
+	rows := make([]settledOwner, locked.Found.Len())
+	for i := range rows {
+		o := &rows[i]
+		o.OwnerRow = locked.Row(i)
+		owners[o.Key], byID[o.ID] = o, o
 	}
 	for _, s := range all {
 		s.Outcome = txn.Outcome{}
