@@ -33,13 +33,16 @@ func (c Child[Out]) address() flowstore.Ref { return c.ref }
 // StartChild is the step that starts a flow in the queue of f, without waiting for it. If f fails or is cancelled, its unfinished
 // children are cancelled first. Otherwise they go on.
 func (d *Flow[In, Out]) StartChild(f *Run, name string, input In, options ...ChildOption[Out]) (Child[Out], error) {
-	kind := d.untyped()
-	s := f.newStep(name, flowstore.KindChild, kind.nameOrEmpty())
+	child, err := d.newChildStep(f, name, options).performChild(d.untyped(), &input)
+	return Child[Out](child), err
+}
+
+func (d *Flow[In, Out]) newChildStep(f *Run, name string, options []ChildOption[Out]) *step {
+	s := f.newStep(name, flowstore.KindChild, d.untyped().nameOrEmpty())
 	for _, option := range options {
 		s.apply(option)
 	}
-	child, err := s.performChild(kind, &input)
-	return Child[Out](child), err
+	return s
 }
 
 func (s *step) performChild(d untypedFlow, input any) (untypedChild, error) {
@@ -52,11 +55,14 @@ func (s *step) performChild(d untypedFlow, input any) (untypedChild, error) {
 	if problem == nil { // also in a replay, because the undo needs the key
 		s.limitKey, problem = jobstep.LimitKey(s.limitKey, d.keyOf, input)
 	}
-	if s.isStored() {
-		s.noteInput(text)
-	} else if err := s.startNewChild(d, text, cmp.Or(problem, f.checkTenantFor(d))); err != nil {
-		return untypedChild{}, err
+	if !s.isStored() {
+		if err := s.startNewChild(d, text, cmp.Or(problem, f.checkTenantFor(d))); err != nil {
+			_ = f.storeStarts() // the earlier children of an All can start, and the run is suspended either way
+			return untypedChild{}, err
+		}
+		return untypedChild{ref: s.child(), step: s.Name}, nil
 	}
+	s.noteInput(text)
 	f.match(s.Name)
 	f.isIrreversible = f.isIrreversible || (s.isIrreversible && s.HasSucceeded())
 	s.noteUndo()
@@ -159,13 +165,52 @@ func (s *step) startChild(kind untypedFlow, input []byte) error {
 			return f.suspend(interrupted(err))
 		}
 	}
-	stored := s.Step
-	start := &flowstore.Start{Input: input, OrderKey: s.orderKey, LimitKey: s.limitKey, Label: s.run.live.job.Label}
-	updated, err := f.update(flowstore.Update{Step: &stored, IsForward: !s.isUndo(), Start: start})
+	f.starts.add(s, input)
+	if len(f.starts.steps) < s.startsAtOnce && f.starts.bytes < maxStartBytes {
+		return nil
+	}
+	return f.storeStarts()
+}
+
+// These bound the children that one transaction starts. The child that reaches the size is the last one.
+const (
+	maxStartsAtOnce = 64
+	maxStartBytes   = 256 << 10
+)
+
+// A startBatch has the steps of children that were admitted, and are not stored yet. Only [All] leaves some in it when
+// a step ends, because it hands out no [Child]. Any other step stores them first: see [Run.enter]. So the history has
+// the same steps in the same order as if each child had its own commit.
+type startBatch struct {
+	steps  []*step
+	starts []flowstore.Start
+	bytes  int // of the inputs
+}
+
+func (b *startBatch) add(s *step, input []byte) {
+	start := flowstore.Start{
+		Step: s.Step, Input: input, OrderKey: s.orderKey, LimitKey: s.limitKey, Label: s.run.live.job.Label,
+	}
+	b.steps = append(b.steps, s)
+	b.starts = append(b.starts, start)
+	b.bytes += len(input)
+}
+
+// storeStarts starts the children of the run's batch in one transaction.
+func (f *Run) storeStarts() error {
+	batch := f.starts
+	if len(batch.steps) == 0 {
+		return nil
+	}
+	f.starts = startBatch{}
+	updated, err := f.update(flowstore.Update{Starts: batch.starts, IsForward: !batch.steps[0].isUndo()})
 	if err != nil {
 		return err
 	}
-	s.Step = updated.Step
+	for i, s := range batch.steps {
+		s.Step = updated.Started[i]
+		s.noteUndo()
+	}
 	return nil
 }
 

@@ -20,8 +20,8 @@ import (
 // the flows that have started their children, and [Check] reports those.
 //
 // A repeated key holds the flow before any child starts. So do more keys than the round has room for, which is 9,999
-// at most. Each start is a commit, and All notices a failure only after the last one. The results can have 64 MiB
-// together. Beyond that the flow is held, so let the children return references to large data.
+// at most. Up to 64 children start in one commit, and All notices a failure only after the last start. The results can
+// have 64 MiB together. Beyond that the flow is held, so let the children return references to large data.
 //
 // If WaitEach has stored the wait and a child has failed, All holds the flow. Use [Since] to move running flows from
 // one to the other.
@@ -38,14 +38,18 @@ func All[K cmp.Ordered, In, Out any](
 	}
 	results := make([]Out, len(keys))
 	awaited := make([]awaitedChild, len(keys))
-	for _, i := range order {
-		child, err := kind.StartChild(f, steps[i], input(keys[i]), options...)
+	for earlier, i := range order {
+		value := input(keys[i])
+		s := kind.newChildStep(f, steps[i], options)
+		// The first child starts at once, and each batch is as large as all before it.
+		s.startsAtOnce = min(earlier/2+1, maxStartsAtOnce)
+		child, err := s.performChild(kind.untyped(), &value)
 		if err != nil {
 			return nil, err
 		}
-		awaited[i] = awaitedChild{untypedChild(child), &results[i]}
+		awaited[i] = awaitedChild{child, &results[i]}
 	}
-	if err := f.waitAll(name, awaited); err != nil {
+	if err := f.waitAll(name, awaited); err != nil { // it stores the last batch
 		return nil, err
 	}
 	return results, nil

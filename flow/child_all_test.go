@@ -3,12 +3,18 @@ package flow_test
 import (
 	"context"
 	"fmt"
+	"math"
+	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/require"
 )
@@ -16,6 +22,15 @@ import (
 var errCorrupt = flow.NewError("corrupt")
 
 func identity(key string) string { return key }
+
+// numbered returns the keys from 0 to n-1.
+func numbered(n int) []string {
+	keys := make([]string, n)
+	for i := range keys {
+		keys[i] = strconv.Itoa(i)
+	}
+	return keys
+}
 
 // allOf returns a handler that joins the results of an All.
 func allOf(keys ...string) handler {
@@ -142,17 +157,13 @@ func TestAllChoosesTheEarliestOfSeveralFailures(t *testing.T) {
 }
 
 func TestAllHoldsBeforeAnyChildStarts(t *testing.T) {
-	many := make([]string, 10_000)
-	for i := range many {
-		many[i] = fmt.Sprint(i)
-	}
 	withoutInput := func(f *flow.Run, _ string) (string, error) {
 		_, err := flow.All[string, string, string](f, "parts", part, []string{"a"}, nil)
 		return "", err
 	}
 	for reason, h := range map[string]handler{
 		"repeated key":        allOf("a", "b", "a"),
-		"too many keys":       allOf(many...),
+		"too many keys":       allOf(numbered(10_000)...),
 		"it has a step named": allOf("a", strings.Repeat("b", 1_000)),
 		"function is nil":     withoutInput,
 	} {
@@ -196,7 +207,7 @@ func TestCancellationCancelsTheChildrenOfAll(t *testing.T) {
 }
 
 func TestAllSurvivesACrashAtEachStep(t *testing.T) {
-	for _, keys := range [][]string{{"a", "slow"}, {"slow", "declined"}} {
+	for _, keys := range [][]string{{"a", "slow"}, {"slow", "declined"}, {"a", "b", "c", "d", "slow"}} {
 		countersigntest.CrashFlows(t, func(tb testing.TB) any {
 			test := countersigntest.Memory(tb)
 			w := &world{Database: test, t: t, db: test.Open(), byKey: map[string]string{}}
@@ -206,4 +217,130 @@ func TestAllSurvivesACrashAtEachStep(t *testing.T) {
 			return fmt.Sprint(result, err)
 		})
 	}
+}
+
+// allWith returns a handler with an All of n numbered keys. It calls before ahead of each key's input.
+func allWith(n int, before func(f *flow.Run, key string), options ...flow.ChildOption[string]) handler {
+	return func(f *flow.Run, _ string) (string, error) {
+		results, err := flow.All(f, "parts", part, numbered(n), func(key string) string {
+			before(f, key)
+			return key
+		}, options...)
+		return strings.Join(results, " "), err
+	}
+}
+
+// countParts returns how many children were recorded.
+func (w *world) countParts() int {
+	w.t.Helper()
+	req := occurrence.ListOccurrences{Scope: countersign.DefaultScope(), Trigger: part.Trigger(), Limit: 500}
+	page, err := w.db.ListOccurrences(w.t.Context(), req)
+	require.NoError(w.t, err)
+	return len(page.Occurrences)
+}
+
+func TestAllStartsGrowingBatchesInTheOrderOfItsKeys(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	var started []int
+	count := func(*flow.Run, string) { started = append(started, w.countParts()) }
+	w.work(w.deploy(allWith(200, count, flow.OrderKey("same"))))
+	require.Equal(t, []int{0, 1, 2, 4, 8, 16, 32, 64, 128, 192}, slices.Compact(started))
+	w.requireSound()
+	w.work(w.deploy(allOf(numbered(200)...), w.render))
+	w.requireResult(strings.Join(numbered(200), " "))
+	w.requireBooked(numbered(200)...)
+}
+
+func TestAllCollectsNoLargeInputs(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	var started []int
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		_, err := flow.All(f, "parts", part, numbered(5), func(string) string {
+			started = append(started, w.countParts())
+			return strings.Repeat("x", 300<<10)
+		})
+		return "", err
+	}))
+	require.Equal(t, []int{0, 1, 2, 3, 4}, started)
+}
+
+func TestStepInTheInputOfAllFollowsTheEarlierStarts(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	worker := w.deploy(allWith(8, func(f *flow.Run, key string) {
+		if key == "6" {
+			_ = flow.Sleep(f, "pause", time.Hour)
+		}
+	}), w.render)
+	w.work(worker)
+	require.Equal(t, 6, w.countParts())
+	w.work(worker, time.Hour)
+	w.requireResult("0 1 2 3 4 5 6 7")
+	w.requireSound()
+}
+
+func TestAllStartsTheChildrenBeforeAnInputThatCannotBeStored(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	scale := flow.Define[float64, string]("part", flow.Options{})
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		_, err := flow.All(f, "parts", scale, []float64{0, 1, 2, 3, 4, 5, math.Inf(1), 7}, func(x float64) float64 { return x })
+		return "", err
+	}))
+	w.requireHeld("parts/+Inf")
+	require.Equal(t, 6, w.countParts())
+}
+
+func TestAllGoesOnAfterAPanicInItsInput(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	w.work(w.deploy(allWith(8, func(_ *flow.Run, key string) {
+		if key == "6" {
+			panic("a bug")
+		}
+	}), w.render))
+	w.requireHeld("a bug")
+	w.work(w.deploy(allOf(numbered(8)...), w.render), time.Hour)
+	w.requireResult("0 1 2 3 4 5 6 7")
+	require.ElementsMatch(t, numbered(8), w.booked)
+}
+
+func TestCancellationRefusesTheWholeBatchOfAll(t *testing.T) {
+	for _, n := range []int{7, 8} { // the wait stores the last batch, or the batch is full
+		w := newWorld(t)
+		ref := w.start()
+		parts := w.newWorker()
+		part.Handle(parts, func(_ *flow.Run, key string) (string, error) { return key, nil })
+		unpack := flow.Define[string, string]("unpack", flow.Options{})
+		worker := w.deploy(allWith(n, func(_ *flow.Run, key string) {
+			if key == "6" {
+				_, _ = parts.RunDue(context.Background())
+				_ = ref.Cancel(context.Background(), w.db, "")
+			}
+		}, flow.UndoChild(unpack)))
+		unpack.Handle(worker, func(f *flow.Run, key string) (string, error) { return flow.Step(f, "unpack", w.book(key)) })
+		w.work(worker)
+		w.requireFailure(flow.ErrCancelled)
+		require.Equal(t, 4, w.countParts())
+		w.requireBooked("3", "2", "1", "0")
+		w.requireSound()
+	}
+}
+
+func TestAllRepeatsABatchWhoseReplyWasLost(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	var lose sync.Once
+	w.work(w.deploy(allWith(8, func(_ *flow.Run, key string) {
+		if key == "7" {
+			lose.Do(func() { w.FailCommits(countersigntest.LostReply) })
+		}
+	})))
+	require.Equal(t, 8, w.countParts())
+	w.work(w.deploy(allOf(numbered(8)...), w.render))
+	w.requireResult("0 1 2 3 4 5 6 7")
+	require.ElementsMatch(t, numbered(8), w.booked)
+	w.requireSound()
 }

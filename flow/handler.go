@@ -51,6 +51,7 @@ func (f *Run) callHandler(input []byte) returned {
 	}()
 	r := f.awaitHandler(ended)
 	f.awaitStep(r)
+	f.starts = startBatch{} // what a panic in the input function of an All has left was never started
 	return r
 }
 
@@ -106,8 +107,21 @@ func (f *Run) awaitStep(r returned) {
 	<-idle
 }
 
-// enter makes a step the running one. Without an error, it must call [Run.leave].
+// enter makes a step the running one, and stores the starts that come before it. Without an error, the step must call
+// [Run.leave].
 func (f *Run) enter(name string) error {
+	if err := f.takeOver(name); err != nil {
+		return err
+	}
+	err := f.storeStarts()
+	if err != nil {
+		f.leave()
+	}
+	return err
+}
+
+// takeOver is [Run.enter] for a step that can join the [startBatch].
+func (f *Run) takeOver(name string) error {
 	if f == nil || f.program == nil {
 		return errNoRun
 	}

@@ -131,8 +131,9 @@ type Update struct {
 	// Known saves the read of the step. Only its worker writes an open step while the lease holds, so the run knows how it is stored,
 	// unless it repeats a request.
 	Known Knowledge
-	// Start is the child of the step.
-	Start *Start
+	// Starts are new steps with their children, which are recorded in this order. Known applies to them too. An update
+	// with Starts has no Step.
+	Starts []Start
 	// TakesOverlooked says that the step takes a signal which an operator can have dismissed. Then the update is refused.
 	TakesOverlooked bool
 
@@ -161,8 +162,9 @@ const (
 	StoredOpen
 )
 
-// A Start has the input of a child.
+// A Start is a step that starts a child, with the child's input.
 type Start struct {
+	Step     Step
 	Input    []byte
 	OrderKey string
 	LimitKey string // empty is that of the parent
@@ -216,7 +218,9 @@ type Release struct {
 type Updated struct {
 	Head   *Head // nil if the update did not depend on it
 	Step   Step  // as it is stored now
-	IsKept bool  // the step had its outcome or its child before
+	IsKept bool  // the step had its outcome before
+	// Started has the steps of the update's Starts.
+	Started []Step
 	// IsRefused says that nothing was stored: see [Update].IsForward. The timeout of a closing wait is also refused if a signal has
 	// come in time after all.
 	IsRefused bool

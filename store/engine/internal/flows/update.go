@@ -38,8 +38,10 @@ func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore
 	if req.Status != nil {
 		r.bytes += len(req.Status.Value)
 	}
-	if req.Start != nil {
-		r.bytes += len(req.Start.Input)
+	for _, start := range req.Starts {
+		r.bytes += len(start.Input)
+	}
+	if len(req.Starts) > 0 {
 		u.trace = telemetry.Trace(ctx, s.handle.Telemetry)
 		u.meta = meta.Of(ctx)
 	}
@@ -54,8 +56,10 @@ func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore
 	}
 	// A repeated start gets the answer of the first. If the run learned that this child has ended since, and nothing else that has
 	// happened, the child would win a First against what came earlier.
-	if req.Start != nil {
-		u.result.Step.Outcome = nil
+	for _, stored := range u.started {
+		step := *stored
+		step.Outcome = nil
+		u.result.Started = append(u.result.Started, step)
 	}
 	return u.result, nil
 }
@@ -66,8 +70,9 @@ type update struct {
 	meta      meta.Values             // likewise
 	ownCancel *flowstore.Cancellation // that this transaction has accepted, or nil
 
-	result flowstore.Updated
-	stored *flowstore.Step // gets the number of its child after the decision
+	result  flowstore.Updated
+	stored  *flowstore.Step
+	started []*flowstore.Step // get the numbers of their children after the decision
 }
 
 func (u *update) ask(b *batch) {
@@ -76,8 +81,13 @@ func (u *update) ask(b *batch) {
 	if u.Round > 1 && (u.Release != nil || u.TakesOverlooked || len(u.closings()) > 0) {
 		f.askForRound()
 	}
-	if u.Step != nil && u.Known == flowstore.MayBeStored {
-		f.askFor(jobstep.FlowStep, u.Step.Key())
+	if u.Known == flowstore.MayBeStored {
+		if u.Step != nil {
+			f.askFor(jobstep.FlowStep, u.Step.Key())
+		}
+		for _, start := range u.Starts {
+			f.askFor(jobstep.FlowStep, start.Step.Key())
+		}
 	}
 	for _, closing := range u.closings() {
 		f.askForClosing(closing.Signal)
@@ -145,6 +155,7 @@ func (u *update) decide(b *batch) error {
 	f := b.byID[u.Lease.ID]
 	u.result = flowstore.Updated{}
 	u.stored = nil
+	u.started = nil
 	if u.hasReleased(f) {
 		u.noteUnread(b, f)
 		return nil
@@ -177,6 +188,9 @@ func (u *update) decide(b *batch) error {
 	}
 	if u.Step != nil {
 		u.storeStep(b, f)
+	}
+	for _, start := range u.Starts {
+		u.started = append(u.started, u.startChild(b, f, start))
 	}
 	if u.TakesOverlooked {
 		b.listOverlooked(f)
@@ -241,10 +255,15 @@ func checkLease(f *openFlow, lease occurrence.Lease) error {
 
 // isStepStored reports whether the update's step can't change any more. A repeated update must get the answer of the first.
 func (u *update) isStepStored(f *openFlow) bool {
-	if u.Step == nil {
-		return false
+	if len(u.Starts) > 0 { // they were stored together, or not at all
+		return f.hasSettled(&u.Starts[0].Step)
 	}
-	stored := f.steps[u.Step.Key()]
+	return u.Step != nil && f.hasSettled(u.Step)
+}
+
+// hasSettled reports whether a step is stored with an outcome or a child.
+func (f *openFlow) hasSettled(step *flowstore.Step) bool {
+	stored := f.steps[step.Key()]
 	return stored != nil && (stored.Outcome != nil || stored.Child != nil)
 }
 
@@ -263,12 +282,6 @@ func (u *update) storeStep(b *batch, f *openFlow) {
 	if latest := b.now.Add(longestWait); step.Until.After(latest) {
 		step.Until = latest
 	}
-	if u.Start != nil {
-		step.Child = &flowstore.Child{}
-		b.starts = append(b.starts, start{job: u.newChild(f), step: &step})
-		b.notify(jobqueue.Notice(f.scope.EventStore))
-		b.mustHurry = true
-	}
 	if u.Known == flowstore.StoredOpen {
 		key := f.key(jobstep.FlowStep, step.Key())
 		txn.Put(&f.receipts, key.Effect, receipt.Receipt{Key: key}) // so that it is replaced
@@ -278,26 +291,48 @@ func (u *update) storeStep(b *batch, f *openFlow) {
 	if step.IsPointOfNoReturn() {
 		b.passPointOfNoReturn(f)
 	}
-	if step.Outcome == nil && step.Child == nil {
-		return
+	if step.Outcome != nil {
+		b.noteProgress(f)
 	}
+}
+
+// startChild stores the step of a child and has the child recorded, unless the update is a repeated one. It returns the
+// stored step.
+func (u *update) startChild(b *batch, f *openFlow, asked flowstore.Start) *flowstore.Step {
+	step := asked.Step
+	if f.hasSettled(&step) {
+		return f.steps[step.Key()]
+	}
+	step.At = b.now
+	step.Epoch = u.Lease.Epoch
+	step.Child = &flowstore.Child{}
+	b.starts = append(b.starts, start{job: u.newChild(f, asked), step: &step})
+	b.notify(jobqueue.Notice(f.scope.EventStore))
+	b.mustHurry = true
+	b.putStep(f, &step)
+	b.noteProgress(f)
+	return &step
+}
+
+// noteProgress tells a flow's job that its run has stored an outcome or started a child.
+func (b *batch) noteProgress(f *openFlow) {
 	if progress, _ := queuerules.DecideProgress(f.job); progress.Writes {
 		b.putJob(f, progress.Item)
 	}
 }
 
-func (u *update) newChild(parent *openFlow) jobqueue.NewJob {
-	child := childOf(parent, *u.Step)
+func (u *update) newChild(parent *openFlow, asked flowstore.Start) jobqueue.NewJob {
+	child := childOf(parent, asked.Step)
 	return jobqueue.NewJob{
-		Parent: parent.id, HasGeneratedID: u.Step.Round > 1,
+		Parent: parent.id, HasGeneratedID: asked.Step.Round > 1,
 		Queue: parent.queue,
 		Scope: parent.scope,
 		Cause: countersign.NewSubject(countersign.JobSubject, parent.id),
 		Trace: u.trace,
-		Label: datasubject.Parse(u.Start.Label),
+		Label: datasubject.Parse(asked.Label),
 		Record: occurrence.Record{
-			Trigger: jobstep.FlowTrigger(child.Name), IdempotencyID: child.ID, Payload: u.Start.Input, Meta: u.meta,
-			Priority: parent.job.Priority, OrderKey: u.Start.OrderKey, LimitKey: cmp.Or(u.Start.LimitKey, parent.job.LimitKey),
+			Trigger: jobstep.FlowTrigger(child.Name), IdempotencyID: child.ID, Payload: asked.Input, Meta: u.meta,
+			Priority: parent.job.Priority, OrderKey: asked.OrderKey, LimitKey: cmp.Or(asked.LimitKey, parent.job.LimitKey),
 		},
 	}
 }
