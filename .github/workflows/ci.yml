@@ -9,7 +9,26 @@ permissions:
   contents: read
 
 jobs:
+  stages:
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        shell: bash
+        run: echo "names=$(.ci/run --list | jq -Rcn '[inputs]')" >> "$GITHUB_OUTPUT"
+
   test:
+    needs: stages
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: ${{ fromJSON(needs.stages.outputs.names) }}
+    name: ${{ matrix.stage }}
     runs-on: ubuntu-latest
     timeout-minutes: 90
     # As root on Debian, .ci/run installs what it needs. Tests kill processes, whose children an init must reap.
@@ -26,7 +45,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2 # for MongoDB, RabbitMQ, Node.js and the linter
         with:
           init-shell: none
-      # A saved cache never changes, so each commit has its own key, and starts from the latest cache.
+      # A saved cache never changes, so each commit has its own key, and starts from its stage's latest cache.
       - uses: actions/cache@v4
         with:
           path: |
@@ -34,9 +53,9 @@ jobs:
             ~/.cache/countersign/bin
             ~/.cache/countersign/lint/cache
             /go/pkg/mod
-          key: build-${{ hashFiles('Makefile') }}-${{ github.sha }}
-          restore-keys: build-${{ hashFiles('Makefile') }}-
-      - run: .ci/run
+          key: build-${{ matrix.stage }}-${{ hashFiles('Makefile') }}-${{ github.sha }}
+          restore-keys: build-${{ matrix.stage }}-${{ hashFiles('Makefile') }}-
+      - run: .ci/run ${{ matrix.stage }}
       # Go keeps unused builds for five days, which can fill the runner's disk. An entry's time is at most an hour
       # before its last use, and this job takes at most 90 minutes.
       - name: Drop the builds that this run has not used
