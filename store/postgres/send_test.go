@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -84,6 +85,28 @@ func TestNewKeyCostsASendOneStatement(t *testing.T) {
 		return slices.Min(counts)
 	}
 	assert.Equal(t, fewestStatements(func() string { return "" })+1, fewestStatements(rand.Text))
+}
+
+// With another driver than pgx, each statement is a round trip.
+func TestNewKeySavesRoundTripsOnAnyDriver(t *testing.T) {
+	parallel(t)
+	s := openCounted(t, suiteDatabase(t, serverDSN(t)), "")
+	handle := withoutIdle(hidingConnector{stdlib.GetPoolConnector(s.Pool())})
+	defer func() { assert.NoError(t, handle.Close()) }()
+	db := s.OnSQL(handle)
+	count := func(kind, key func() string) int {
+		return s.roundTrips(t, func(int) error {
+			return errorOf(once.Do(t.Context(), db, sale(rand.Text()), func(ctx context.Context, tx *postgres.SQLTx) (int, error) {
+				return 0, relay.Send(ctx, tx, relay.Message{Kind: kind(), Key: key()})
+			}))
+		})
+	}
+	placed := func() string { return "placed" }
+	withoutKey := count(placed, func() string { return "" })
+	tried, read := count(placed, rand.Text), count(rand.Text, rand.Text) // a kind without a history is not tried
+	t.Logf("%d round trips with a try, and %d with a read", tried, read)
+	assert.Equal(t, withoutKey, tried)
+	assert.Less(t, tried, read)
 }
 
 // openWithNewKeys returns a store that expects a new key for the kind "placed".
