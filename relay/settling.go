@@ -39,7 +39,7 @@ type settling struct {
 	mu         sync.Mutex
 	group      []*task       // that still takes tasks
 	full       chan struct{} // has a value if that group should wait for no more tasks
-	hasBacklog bool          // an owner of that group probably has more effects, which nobody can claim until it is settled
+	hasBacklog bool          // an owner of that group probably has more effects, which wait for its settlement
 }
 
 func newSettling(r *run) *settling {

@@ -155,7 +155,7 @@ type walkPage struct {
 }
 
 // A walkPath remembers where walks have gone on after a full page. It only decides what is read ahead: a walk uses such
-// a page only if it begins at the walk's own next cursor. So a path that is out of date costs a read, and hides nothing.
+// a page only if it begins at the walk's own next cursor. So an outdated path costs a read, and hides nothing.
 // It is safe for concurrent use.
 type walkPath struct {
 	mu   sync.Mutex
@@ -240,8 +240,8 @@ func (s *dueSearch) hasEnough() bool {
 	return total >= s.request.Owners
 }
 
-// read fills in pages of owners, which the caller adds. The first read also adds the first timers, and the owners in the
-// gaps of a shortcut.
+// read fills in pages of owners, which the caller adds. The first read also adds the first timers, and the owners in
+// the gaps of a shortcut.
 func (s *dueSearch) read(ctx context.Context, pages ...*driver.Read) (err error) {
 	timers, gaps := table.Find(timersOfKind), table.Find(firstDue)
 	switch {
