@@ -13,6 +13,7 @@ type Statement struct {
 	Types []driver.Type // of the columns that it returns; nil: it returns no rows
 
 	changes   []shape  // of a statement that does nothing but write rows
+	isTried   bool     // it writes rows too, but is sent at once, and so is never merged
 	Planning  Planning // see planner_settings.go
 	restoring string   // see [text]
 	Carrier   *Carrier // nil unless its text is that of one
@@ -25,7 +26,7 @@ type Statement struct {
 }
 
 // IsWrite reports whether the statement does nothing but write rows of the library's tables.
-func (s *Statement) IsWrite() bool { return s.changes != nil }
+func (s *Statement) IsWrite() bool { return s.changes != nil || s.isTried }
 
 // Keep copies the arguments that are in the memory of a caller.
 func (s *Statement) Keep() {
