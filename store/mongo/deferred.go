@@ -17,7 +17,10 @@ type joinedRequest struct {
 	state       *txState
 }
 
-var _ deferred.Tx = joinedRequest{}
+var (
+	_ deferred.Tx    = joinedRequest{}
+	_ deferred.Trier = joinedRequest{}
+)
 
 // CanDefer implements [deferred.Tx].
 func (r joinedRequest) CanDefer() bool { return r.state.mayDefer && r.state.rerun.IsPossible() }
@@ -61,6 +64,43 @@ func (r joinedRequest) Defer(insert deferred.Insert) {
 	r.transaction.wrote = true
 }
 
+// CanTry implements [deferred.Trier].
+func (r joinedRequest) CanTry() bool { return r.CanDefer() }
+
+// Try implements [deferred.Trier]. A failed write would end the transaction, so Try only sends probes, for the
+// assumptions and for the keys of all rows. They see the snapshot that a read would, at a fraction of its cost. The
+// rows are then held back like other writes.
+func (r joinedRequest) Try(ctx context.Context, insert deferred.Insert) (isInserted bool, _ error) {
+	t := r.transaction
+	if err := t.flush(ctx); err != nil {
+		return false, err
+	}
+	b := t.newBulk()
+	var present, absent []*probe
+	if insert.Assumed != nil {
+		for _, read := range insert.Assumed.Reads() {
+			required, forbidden := filtersOfExpected(read)
+			present = append(present, b.probe(read.Table, anywhere, required))
+			if forbidden != nil {
+				absent = append(absent, b.probe(read.Table, anywhere, forbidden))
+			}
+		}
+	}
+	for _, w := range insert.Rows {
+		for i := range w.Len() {
+			absent = append(absent, b.probe(w.Table, anywhere, byID(placeOf(w.Table, w.Row(i)[:w.Table.Key]...))))
+		}
+	}
+	if err := t.send(ctx, b); err != nil {
+		return false, err
+	}
+	if slices.ContainsFunc(present, func(p *probe) bool { return p.isAbsent }) ||
+		slices.ContainsFunc(absent, func(p *probe) bool { return !p.isAbsent }) {
+		return false, nil
+	}
+	return true, t.Write(ctx, insert.Rows...)
+}
+
 func (t *Tx) hasAssumed() bool { return len(t.assumed) > 0 }
 
 // hasAssumedWrongly reports whether the transaction has failed in a way that a wrong assumption would cause.
@@ -73,9 +113,18 @@ func (t *Tx) hasAssumedWrongly() bool {
 // shard of the common rows into each transaction. A clock of the user's can stand still, and then can't number new rows.
 func (s *Store) canDefer() bool { return !s.isSharded() && s.options.Clock == nil }
 
-// expect makes the bulk fail unless the only look-up of a read finds the row that it has in Found, before any other. The read
-// goes along the primary key, and shows the columns of the key that the look-up lacks.
+// expect makes the bulk fail unless the only look-up of a read finds the row that it has in Found, before any other.
 func (b *bulk) expect(r *driver.Read) {
+	required, forbidden := filtersOfExpected(r)
+	b.require(r.Table, required)
+	if forbidden != nil {
+		b.forbid(r.Table, forbidden)
+	}
+}
+
+// filtersOfExpected returns a filter that must match for [bulk.expect], and nil or one that must not. The read goes
+// along the primary key, and shows the columns of the key that the look-up lacks.
+func filtersOfExpected(r *driver.Read) (required, forbidden bson.D) {
 	t := r.Table
 	key := make([]any, t.Key)
 	copy(key, r.LookUps.Row(0)[:r.Equal])
@@ -93,15 +142,13 @@ func (b *bulk) expect(r *driver.Read) {
 	id := placeOf(t, key...)
 	row := append(byID(id), fields...)
 	if r.Single() {
-		b.require(t, row)
-		return
+		return row, nil
 	}
-	b.require(t, byID(id))
 	start := placeOf(t, key[:r.Equal]...)
 	upToRow := span{low: start, high: beyond(id)}
 	if r.Descending {
 		upToRow = span{low: id, high: beyond(start)}
 	}
 	// One filter finds both an earlier row and other values in this one, since each that is more than an _id needs a plan.
-	b.forbid(t, bson.D{{Key: "_id", Value: upToRow.filter()}, {Key: "$nor", Value: bson.A{row}}})
+	return byID(id), bson.D{{Key: "_id", Value: upToRow.filter()}, {Key: "$nor", Value: bson.A{row}}}
 }

@@ -19,6 +19,8 @@ import (
 //  4. the job and the answer, with probes for the cached rows on which the job was decided (deferred.go);
 //  5. the commit.
 //
+// A job with an id must know at once whether it is new. Its probes are a command of their own: see [joinedRequest.Try].
+//
 // These rules keep the delay from changing any result:
 //
 //   - Each read of the library comes after all that was held, so a request sees the writes of earlier ones.

@@ -113,6 +113,34 @@ func TestDeferredRecordGetsTheVerdictOfARead(t *testing.T) {
 			assert.Equal(t, tt.runs, runs)
 			assert.Len(t, waitingJobs(t, s), tt.jobs)
 		})
+		// The caller of a typed job learns whether it is new, so its record is checked at once.
+		t.Run(name+", tried", func(t *testing.T) {
+			t.Parallel()
+			s := made(t, nil, nil)
+			warmUp(t, s)
+			if tt.change != nil {
+				tt.change(t, s)
+			}
+			ship := occurrence.Define[int]("ship", occurrence.JobOptions{})
+			var runs int
+			var last occurrence.Recorded
+			var refusal error
+			require.NoError(t, s.InTx(t.Context(), func(ctx context.Context, tx *mongo.Tx) error {
+				runs++
+				for _, payload := range tt.payloads {
+					last, refusal = ship.Record(ctx, tx, payload, &occurrence.RecordOptions{ID: tt.id})
+				}
+				return nil
+			}))
+			if tt.isRefused {
+				assert.ErrorIs(t, refusal, countersign.ErrRefused)
+			} else {
+				assert.NoError(t, refusal)
+				assert.Equal(t, tt.id != "new" || len(tt.payloads) > 1, last.AlreadyRecorded)
+			}
+			assert.Equal(t, 1, runs)
+			assert.Len(t, waitingJobs(t, s), tt.jobs)
+		})
 	}
 }
 

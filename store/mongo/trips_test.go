@@ -56,7 +56,7 @@ func TestRoundTripsOfAMessage(t *testing.T) {
 			},
 			want: []string{lock, own, rest, commit},
 		},
-		"typed job with an id": {then: jobWithID, want: []string{lock, own, "aggregate", rest, commit}},
+		"typed job with an id": {then: jobWithID, want: []string{lock, own, "bulkWrite", rest, commit}},
 		"tx.Record": {
 			then: func(ctx context.Context, tx *mongo.Tx, id string) error { return tx.Record(ctx, "ship", id, nil) },
 			want: []string{lock, own, "find", rest, commit},
