@@ -366,20 +366,23 @@ describe("a worker", { concurrency: true }, () => {
 describe("a worker that stops", { concurrency: true }, () => {
   it("completes only the jobs whose handlers have not taken the signal", async (t) => {
     const kind = newKind();
-    const payloads = ["ignores", "throws", "tolerates"];
+    const payloads = ["ignores", "throws", "tolerates", "looks late"];
     const jobs = await Promise.all(payloads.map((payload) => client.record(kind, payload)));
     const stopped = gate();
     let begun = 0;
+    let lateReason: unknown;
     const { stop } = startWorker(t, { url }, kind, async ({ payload }, context) => {
       begun++;
       if (payload === "ignores") await stopped.opened;
+      else if (payload === "looks late") await stopped.opened.then(() => void (lateReason = context.signal.reason));
       else if (payload === "throws") await sleep(1e6, undefined, context).finally(stopped.open);
       else await Promise.allSettled([sleep(1e6, undefined, { signal: context.signal })]);
     });
     await eventually(() => begun === payloads.length);
     await stop();
     const outcomes = await Promise.all(jobs.map(({ id }) => read(id).then(({ state, attempt }) => `${state} ${attempt}`)));
-    assert.deepEqual(outcomes, ["completed 1", "waiting 0", "waiting 0"]);
+    assert.deepEqual(outcomes, ["completed 1", "waiting 0", "waiting 0", "waiting 0"]);
+    assert.match(String(lateReason), /the worker stops/);
   });
 
   it("gives back the job of a handler that has seen the stop and returned", async (t) => {
