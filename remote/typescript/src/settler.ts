@@ -1,12 +1,19 @@
 import { type Connection, repeat, type Request } from "./connection.js";
-import { fromDetail, RefusedError, UnknownOutcomeError } from "./errors.js";
-import type { CompleteOccurrencesResponse } from "./gen/countersign/v1/store_pb.js";
+import { type CountersignError, fromDetail, isTransient, RefusedError, UnknownOutcomeError } from "./errors.js";
 import { Discard, Never, type NotYet, type Snooze, Throttled } from "./job.js";
 import { describeError } from "./log.js";
 import { sleep, toDuration } from "./time.js";
 
 const mostLeases = 1_000; // of one call
 const gatherMs = 1; // for which a completion waits for others
+const overtakeAfterMs = 50; // for which a slow batch of completions holds up the next one
+
+/** A job whose completion is not stored yet. */
+interface Completion {
+  lease: string;
+  resolve: (state: string) => void;
+  reject: (error: unknown) => void;
+}
 
 /**
  * Stores the outcomes of attempts. Each method repeats its request until the server has answered, or the signal is aborted. That
@@ -14,22 +21,23 @@ const gatherMs = 1; // for which a completion waits for others
  * Each returns the job's new state.
  */
 export class Settler {
-  #batch: { leases: string[]; reply: Promise<CompleteOccurrencesResponse> } | undefined; // that more jobs can join
+  #batch: Completion[] | undefined; // that more jobs can join
+  #sending: Promise<void> | undefined; // the end of the last batch
 
   constructor(private readonly connection: Connection, private readonly signal: AbortSignal) {}
 
-  /** Jobs that end together share a call, so the batches grow with the load. */
+  /**
+   * Jobs that end together share a call, and so do those that end during the previous call. So a lone completion is not
+   * delayed, and the batches grow with the load.
+   */
   complete(lease: string): Promise<string> {
-    return repeat(async () => {
-      if (!this.#batch || this.#batch.leases.length === mostLeases) {
-        const leases: string[] = [];
-        this.#batch = { leases, reply: this.#sendSoon(leases) };
+    return new Promise((resolve, reject) => {
+      if (!this.#batch || this.#batch.length === mostLeases) {
+        this.#batch = [];
+        this.#sending = this.#sendSoon(this.#batch, this.#sending);
       }
-      const place = this.#batch.leases.push(lease) - 1;
-      const result = (await this.#batch.reply).results[place];
-      if (result?.settled) return result.settled.state;
-      throw result?.error ? fromDetail(result.error) : new UnknownOutcomeError("the response has no result for the job");
-    }, this.signal);
+      this.#batch.push({ lease, resolve, reject });
+    });
   }
 
   /** Without a delay, the server's growing one holds. It would take 0 for none. */
@@ -68,9 +76,39 @@ export class Settler {
     return state;
   }
 
-  async #sendSoon(leases: string[]): Promise<CompleteOccurrencesResponse> {
-    await sleep(gatherMs);
-    if (this.#batch?.leases === leases) this.#batch = undefined;
-    return this.connection.call("completeOccurrences", { leases }, { signal: this.signal });
+  /** Sends a batch after the previous one, and repeats the completions that have no final result. It never rejects. */
+  async #sendSoon(batch: Completion[], previous: Promise<void> | undefined): Promise<void> {
+    await new Promise<void>((resolve) => {
+      const timer = setTimeout(resolve, overtakeAfterMs);
+      void Promise.all([previous, sleep(gatherMs)]).then(() => {
+        clearTimeout(timer);
+        resolve();
+      });
+    });
+    if (this.#batch === batch) this.#batch = undefined;
+    const open = new Set(batch);
+    await repeat(() => this.#completeAll(open), this.signal).catch((error: unknown) => open.forEach(({ reject }) => reject(error)));
+  }
+
+  /** Sends one call, and removes the completions that have a final result. It rejects if any are left. */
+  async #completeAll(open: Set<Completion>): Promise<void> {
+    const sent = [...open];
+    const { results } = await this.connection.call("completeOccurrences", { leases: sent.map(({ lease }) => lease) }, { signal: this.signal });
+    let transient: CountersignError | undefined;
+    for (const [i, completion] of sent.entries()) {
+      const result = results[i];
+      if (result?.settled) {
+        completion.resolve(result.settled.state);
+      } else {
+        const error = result?.error ? fromDetail(result.error) : new UnknownOutcomeError("the response has no result for the job");
+        if (isTransient(error)) {
+          transient = error;
+          continue;
+        }
+        completion.reject(error);
+      }
+      open.delete(completion);
+    }
+    if (transient) throw transient;
   }
 }

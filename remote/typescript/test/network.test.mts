@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { create, toBinary } from "@bufbuild/protobuf";
-import { ErrorSchema } from "countersign-client/proto";
-import { type Fault, startHttpProxy, startTcpProxy } from "./proxies.mjs";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { CompleteOccurrencesRequestSchema, CompleteOccurrencesResponseSchema, ErrorSchema } from "countersign-client/proto";
+import { type Fault, startHttpProxy, startRewritingProxy, startTcpProxy } from "./proxies.mjs";
 import { eventually, gate, newKind, startServer } from "./server.mjs";
 import { aborted, startWorker } from "./workers.mjs";
 
@@ -36,6 +36,46 @@ describe("a worker on a bad network", { concurrency: true }, () => {
       assert(proxy.count(faulty) > 1);
     });
   }
+
+  it("repeats only the completions that have no final result", async (t) => {
+    const kind = newKind();
+    const results = [{ settled: { state: "completed" } }, { error: { kind: "retryable" } }, { error: { kind: "refused" } }];
+    const body = toBinary(CompleteOccurrencesResponseSchema, create(CompleteOccurrencesResponseSchema, { results }));
+    const reply = { status: 200, type: "application/proto", body };
+    const proxy = await startHttpProxy(t, url, (method, count) => (method === "CompleteOccurrences" && count === 1 ? reply : undefined));
+    const calls: string[][] = [];
+    const spy = await startRewritingProxy(t, proxy.url, (method, request) => {
+      if (method === "CompleteOccurrences") calls.push(fromBinary(CompleteOccurrencesRequestSchema, request).leases);
+      return request;
+    });
+    await client.recordAll(kind, [1, 2, 3, 4]);
+    const { logged, stop } = startWorker(t, { url: spy }, kind, () => undefined);
+    await eventually(() => calls.length > 1);
+    await stop();
+    assert.deepEqual(calls[1], [calls[0]?.[1], calls[0]?.[3]]);
+    assert.equal(logged.filter((message) => message === "the outcome of an attempt does not count").length, 1);
+  });
+
+  it("batches the completions that follow a slow call", async (t) => {
+    const kind = newKind();
+    let isHeld = true;
+    const proxy = await startHttpProxy(t, url, (method) => (isHeld && method === "CompleteOccurrences" ? "hold" : undefined));
+    const ends = Array.from({ length: 21 }, () => gate());
+    await client.recordAll(kind, ends.map((_, i) => i));
+    const ids: string[] = [];
+    startWorker<number>(t, { url: proxy.url }, kind, ({ id, payload }) => (ids[payload] = id, ends[payload]?.opened));
+    await eventually(() => Object.keys(ids).length === ends.length);
+    const beganAt = performance.now();
+    for (const end of ends.slice(1)) {
+      end.open();
+      await sleep(3);
+    }
+    await eventually(() => proxy.count("CompleteOccurrences") > 1);
+    assert(proxy.count("CompleteOccurrences") <= 2 + (performance.now() - beganAt) / 40); // each waits 50 ms for the previous one
+    isHeld = false;
+    ends[0]?.open();
+    for (const id of ids) await reaches(id, "completed");
+  });
 
   it("does not claim a finished job again whose lease has run out", async (t) => {
     const kind = newKind();
