@@ -30,7 +30,7 @@ func (s ourLife) start(b *testing.B, pool *pgxpool.Pool, l load, work func(lifeJ
 	db, err := postgres.New(b.Context(), pool, &postgres.Options{Clock: s.clock})
 	must(b, err)
 	options := app.Options{Keep: l.keep, Logger: quiet}
-	if l.hasIDs {
+	if l.hasIDs && !l.keepsIDs {
 		options.Retention.JobIDs = l.keep // River forgets a unique job with its row, too
 	}
 	if l.interval >= time.Second { // a shorter one is refused, and only a smoke test has it

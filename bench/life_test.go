@@ -32,11 +32,17 @@ const (
 type load struct {
 	rate           int // messages a second; 0 is as many as the worker keeps up with
 	hasIDs         bool
+	keepsIDs       bool // for ever, which is countersign's default; otherwise an id is deleted with its job
 	hasSubjects    bool // each message names a data subject
 	warmUp, length time.Duration
 	keep           time.Duration
 	stored         int           // finished messages that the database has at the start
 	interval       time.Duration // between two passes of pruning; 0 is countersign's default
+}
+
+func (l load) keepingIDs() load {
+	l.keepsIDs = true
+	return l
 }
 
 // passInterval returns the time between two passes. River's side deletes as often as countersign does, so that both store as much.
@@ -85,15 +91,16 @@ func BenchmarkLife(b *testing.B) {
 	run := func(name string, s lifeSide, l load) { b.Run(name, func(b *testing.B) { measureLife(b, s, l) }) }
 
 	// The warm-up lasts until records are deleted as fast as they come.
-	steady := load{rate: lifeRate, keep: unit * 4 / 10, warmUp: unit / 2, length: unit * 6 / 10}
+	steady := load{rate: lifeRate, hasIDs: true, keep: unit * 4 / 10, warmUp: unit / 2, length: unit * 6 / 10}
 	run("steady/countersign", ourLife{}, steady)
 	run("steady/river", riverLife{}, steady)
 	run("steady/river-tuned", tunedRiver(2*time.Millisecond), steady)
+	run("steady/kept", ourLife{}, steady.keepingIDs())
 
-	withIDs := steady
-	withIDs.hasIDs = true
-	run("ids/countersign", ourLife{}, withIDs)
-	run("ids/river", riverLife{}, withIDs)
+	withoutIDs := steady
+	withoutIDs.hasIDs = false
+	run("no-ids/countersign", ourLife{}, withoutIDs)
+	run("no-ids/river", riverLife{}, withoutIDs)
 
 	// A store is ten times as large because it keeps its records ten times as long, and so its passes are ten times as far apart.
 	// Both loads last for a whole number of passes, and begin with one.
@@ -107,14 +114,20 @@ func BenchmarkLife(b *testing.B) {
 
 	// The loads at full speed are short, so this library runs before, between and after River's settings.
 	runAtFullSpeed := func(name string, l load) {
-		run(name+"/countersign-1", ourLife{}, l)
+		runOurs := func(turn int) {
+			run(fmt.Sprint(name, "/countersign-", turn), ourLife{}, l)
+			if l.hasIDs {
+				run(fmt.Sprint(name, "/kept-", turn), ourLife{}, l.keepingIDs())
+			}
+		}
+		runOurs(1)
 		run(name+"/river", riverLife{}, l)
 		run(name+"/river-5ms", riverLife{cooldown: 5 * time.Millisecond}, l)
-		run(name+"/countersign-2", ourLife{}, l)
+		runOurs(2)
 		for _, cooldown := range []time.Duration{2 * time.Millisecond, 10 * time.Millisecond, 20 * time.Millisecond} {
 			run(fmt.Sprint(name, "/river-tuned-", cooldown), tunedRiver(cooldown), l)
 		}
-		run(name+"/countersign-3", ourLife{}, l)
+		runOurs(3)
 	}
 	full := load{keep: unit / 10, warmUp: unit / 8, length: unit * 3 / 10}
 	runAtFullSpeed("full", full)

@@ -14,8 +14,6 @@ import (
 	hallgren "github.com/hallgren/eventsourcing/eventstore/sql"
 )
 
-const baselinePage = 1000 // events in one transaction of a baseline's read model
-
 // A visitor gets the stored events of a baseline, one at a time.
 type visitor func(seq int, cart string, content []byte) error
 
@@ -172,12 +170,12 @@ func (s *baseline) sendCommand(ctx context.Context, cart string) error {
 	return s.save(ctx, cart, version+1, content)
 }
 
-// build streams all events into the read model.
-func (s *baseline) build(ctx context.Context) error {
+// build streams all events into the read model, and commits after each page of them.
+func (s *baseline) build(ctx context.Context, page int) error {
 	var rows sales
 	var cursor int
 	err := s.readAll(ctx, func(seq int, cart string, content []byte) error {
-		if len(rows.carts) == baselinePage {
+		if len(rows.carts) == page {
 			if err := s.commitPage(ctx, rows, cursor); err != nil {
 				return err
 			}

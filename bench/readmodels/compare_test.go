@@ -65,33 +65,42 @@ func commandsOfProcesses(b *testing.B, d database, processes, carts int) func(b 
 	}
 }
 
-// BenchmarkCatchUp builds a new read model from a backlog. The slower constructors get a smaller backlog.
+// BenchmarkCatchUp builds a new read model from a backlog. The slower constructors get a smaller backlog. The baselines
+// commit as often as the constructor does: after 1,000 events, after each event, or after the ten events of an owner.
 func BenchmarkCatchUp(b *testing.B) {
 	onEachKind(b, func(b *testing.B, kind string) {
 		backlog := scaled(20_000)
-		baselines := []*baseline{newHallgren(b, kind, backlog), newPlain(b, kind, backlog)}
+		type rivals struct {
+			page, events int
+			sides        []*baseline
+		}
+		newRivals := func(page, events int) rivals {
+			return rivals{page, events, []*baseline{newHallgren(b, kind, events), newPlain(b, kind, events)}}
+		}
+		byPage, byEvent, byOwner := newRivals(1000, backlog), newRivals(1, backlog/200), newRivals(10, backlog/20)
 		for _, line := range []struct {
 			builder, variant string
 			fill             filler
 			events           int
+			rivals           rivals
 		}{
-			{"NewTxPageObserver", "", fillLog, backlog},
-			{"NewTxObserver", "", fillLog, backlog / 200},
-			{"NewTxPages", "", fillOwners(10), backlog},
-			{"NewTxPages", "OfOneEvent", fillOwners(1), backlog / 4},
-			{"NewTx", "", fillOwners(10), backlog / 4},
-			{"ConcurrentNewTx", "", fillOwners(10), backlog / 4},
+			{"NewTxPageObserver", "", fillLog, backlog, byPage},
+			{"NewTxObserver", "", fillLog, backlog / 200, byEvent},
+			{"NewTxPages", "", fillOwners(10), backlog, byPage},
+			{"NewTxPages", "OfOneEvent", fillOwners(1), backlog / 4, byPage},
+			{"NewTx", "", fillOwners(10), backlog / 4, byOwner},
+			{"ConcurrentNewTx", "", fillOwners(10), backlog / 4, byOwner},
 		} {
 			ours := newDatabase(b, kind)
 			db := ours.openStore(b)
 			line.fill(b, db, 0, line.events)
 			ours.updateStatistics(b)
-			compare(b, line.builder+line.variant, baselines, func(b *testing.B) float64 {
+			compare(b, line.builder+line.variant, line.rivals.sides, func(b *testing.B) float64 {
 				defer ours.takeSales(b, line.events)
 				return rateOf(b, line.events, func() error { return builders[line.builder](b.Context(), db) })
 			}, func(b *testing.B, s *baseline) float64 {
-				defer s.takeSales(b, backlog)
-				return rateOf(b, backlog, func() error { return s.build(b.Context()) })
+				defer s.takeSales(b, line.rivals.events)
+				return rateOf(b, line.rivals.events, func() error { return s.build(b.Context(), line.rivals.page) })
 			})
 		}
 	})

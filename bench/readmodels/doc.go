@@ -7,5 +7,6 @@
 //
 // In BenchmarkCatchUp, a read model on Postgres inserts the rows of a transaction with one statement. The backlog has
 // 20,000 events, but only 100 for NewTxObserver, and 5,000 for projection.NewTx and with one event for each owner. The
-// baselines stream 20,000 events with one query.
+// baselines stream their events with one query: 20,000, but 100 if they commit each event, and 1,000 if they commit
+// each owner.
 package readmodels

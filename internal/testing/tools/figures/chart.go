@@ -14,6 +14,7 @@ type barPanel struct {
 	figures []string
 }
 
+// chartPanels returns the figures of the README's own job, which has an id.
 func chartPanels(p *page) ([]barPanel, error) {
 	var panels []barPanel
 	for _, c := range lifeCosts {
@@ -33,7 +34,7 @@ func chartPanels(p *page) ([]barPanel, error) {
 		if err != nil {
 			return nil, err
 		}
-		rates.figures = append(rates.figures, found.cell(fullTable.columns[0]))
+		rates.figures = append(rates.figures, found.cell(withIDsColumn))
 	}
 	return append(panels, rates), nil
 }
@@ -45,7 +46,7 @@ func drawChart(p *page) (string, error) {
 		return "", err
 	}
 	chart := newPicture(
-		"The whole life of a message on Postgres: answered, its job worked off, and pruned",
+		"The whole life of a message on Postgres: answered, its job with an id worked off, and pruned",
 		"The cost of each message at 300 a second, where less is better. River has an extra table of message ids.",
 		[]string{"countersign", "River with its defaults", "River, tuned"},
 		30+3*barPitch,

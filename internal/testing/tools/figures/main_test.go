@@ -175,11 +175,12 @@ func TestLifeFillsItsTablesAndTheChart(t *testing.T) {
 	docs := copyOfDocs(t)
 	var measured results
 	for name, value := range map[string]float64{
-		"steady/countersign": 100, "steady/river": 50, "steady/river-tuned": 200, "ids/countersign": 100, "ids/river": 150,
+		"steady/countersign": 100, "steady/river": 50, "steady/river-tuned": 200, "steady/kept": 120,
+		"no-ids/countersign": 100, "no-ids/river": 150,
 		"stored-1x/countersign": 100, "stored-10x/countersign": 110, "stored-1x/river": 200, "stored-10x/river": 220,
 		"full/countersign-1": 1500, "full/countersign-2": 2000, "full/countersign-3": 9000,
 		"full/river": 1000, "full/river-5ms": 2500, "full/river-tuned-2ms": 3000, "full/river-tuned-20ms": 4000,
-		"full-ids/countersign-1": 1200, "full-ids/river": 900, "full-ids/river-5ms": 1600,
+		"full-ids/countersign-1": 1200, "full-ids/kept-1": 1000, "full-ids/river": 400, "full-ids/river-5ms": 1600,
 	} {
 		for _, unit := range []string{"messages/s", "stored", "deleted-%"} {
 			measured = append(measured, result{life + name, unit, value})
@@ -189,10 +190,11 @@ func TestLifeFillsItsTablesAndTheChart(t *testing.T) {
 		}
 	}
 	require.NoError(t, updateDocs(docs, lifePart.tables, measured))
-	assert.Equal(t, []string{"100", "50", "200"}, cellsOf(t, docs, steadyTable, walCost.label))
+	assert.Equal(t, []string{"100", "120", "50", "200"}, cellsOf(t, docs, steadyTable, walCost.label))
 	assert.Equal(t, []string{"100", "110", "1.10", "200", "220", "2.00"}, cellsOf(t, docs, storedTable(), walCost.label))
 	assert.Equal(t, []string{"4,000", "1,600"}, cellsOf(t, docs, fullTable, bestFullRate.label))
 	assert.Contains(t, cellsOf(t, docs, headlines(), "messages per second, from arrival to deletion"), "0.75")
+	assert.Contains(t, cellsOf(t, docs, headlines(), "the same, if the id is kept for ever"), "0.62")
 	assert.Contains(t, cellsOf(t, docs, headlines(), "the same, if the job has no id"), "0.50")
 	assert.Contains(t, cellsOf(t, docs, headlines(), "the service's CPU time for such a message"), "2.00")
 
@@ -206,7 +208,8 @@ func TestLifeFillsItsTablesAndTheChart(t *testing.T) {
 	for _, bar := range chart.Rects[1+3:] { // after the background and the legend of three sides
 		lengths = append(lengths, parseNumber(bar.Width)/longestBar)
 	}
-	assert.Equal(t, slices.Repeat([]float64{0.5, 0.25, 1}, len(lifeCosts)+1), lengths)
+	fullRatesWithIDs := []float64{0.75, 0.25, 1}
+	assert.Equal(t, append(slices.Repeat([]float64{0.5, 0.25, 1}, len(lifeCosts)), fullRatesWithIDs...), lengths)
 }
 
 func TestSoakIsReportedByItsPhases(t *testing.T) {

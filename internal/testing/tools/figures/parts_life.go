@@ -62,7 +62,7 @@ func costRatios(section string, columns []string, costs []lifeCost, ours string,
 
 const (
 	steadySection = "At a steady rate"
-	idsSection    = "Jobs with ids"
+	noIDsSection  = "Jobs without ids"
 	storedSection = "Ten times the records"
 	fullSection   = "As fast as it goes"
 
@@ -70,7 +70,10 @@ const (
 	fullLoad    = life + "full/"
 	fullWithIDs = life + "full-ids/"
 	ourRuns     = "countersign-*"
+	keptRuns    = "kept-*" // ours with the default retention, which keeps job ids for ever
 	riverRuns   = "river*"
+
+	withIDsColumn = "jobs with ids"
 )
 
 var (
@@ -82,8 +85,9 @@ var (
 	ourFullRate   = fullRates("countersign", medianOf, ourRuns)
 	riverFullRate = fullRates("River with its defaults", medianOf, "river")
 	bestFullRate  = fullRates("River with its best settings", largestOf, riverRuns)
-	fullTable     = table{section: fullSection, columns: []string{"jobs without ids", "jobs with ids"}, rows: []row{
+	fullTable     = table{section: fullSection, columns: []string{"jobs without ids", withIDsColumn}, rows: []row{
 		ourFullRate,
+		line("countersign, ids kept for ever", nil, rate(fullWithIDs+keptRuns, "messages/s")),
 		riverFullRate,
 		fullRates("River with 5 ms between fetches", medianOf, "river-5ms"),
 		bestFullRate,
@@ -97,9 +101,9 @@ func fullRates(label string, choose func(benchmarks, unit string) value, runs st
 		choose(fullWithIDs+runs, "messages/s").as(formatRate))
 }
 
-// fullRatio divides our median rate under a load by River's best.
-func fullRatio(load string) cell {
-	return quotient(medianOf(load+ourRuns, "messages/s"), largestOf(load+riverRuns, "messages/s"))
+// fullRatio divides the median rate of some runs under a load by River's best.
+func fullRatio(load, runs string) cell {
+	return quotient(medianOf(load+runs, "messages/s"), largestOf(load+riverRuns, "messages/s"))
 }
 
 func storedTable() table {
@@ -122,14 +126,16 @@ var lifePart = part{
 	runs: []run{bench("bench", "Life$", 1)},
 	tables: []table{
 		headlines(
-			line("messages per second, from arrival to deletion", nil, fullRatio(fullWithIDs)),
-			line("the same, if the job has no id", nil, fullRatio(fullLoad)),
-			line("the database's CPU time for such a message", nil, steadyRatio(serverCost)),
+			line("messages per second, from arrival to deletion", nil, fullRatio(fullWithIDs, ourRuns)),
+			line("the same, if the id is kept for ever", nil, fullRatio(fullWithIDs, keptRuns)),
+			line("the same, if the job has no id", nil, fullRatio(fullLoad, ourRuns)),
+			line("the database's CPU time for a message whose job has an id", nil, steadyRatio(serverCost)),
 			line("the service's CPU time for such a message", nil, steadyRatio(clientCost)),
 		),
 		steadyTable,
-		costsOf(idsSection, []string{"countersign", "River"}, lifeCosts, life+"ids/countersign", life+"ids/river"),
-		costRatios(idsSection, []string{"ratio to River"}, lifeCosts, life+"ids/countersign", life+"ids/river"),
+		costsOf(steadySection, []string{"countersign, ids kept for ever"}, lifeCosts, life+"steady/kept"),
+		costsOf(noIDsSection, []string{"countersign", "River"}, lifeCosts, life+"no-ids/countersign", life+"no-ids/river"),
+		costRatios(noIDsSection, []string{"ratio to River"}, lifeCosts, life+"no-ids/countersign", life+"no-ids/river"),
 		storedTable(),
 		costTable(storedSection, []string{"countersign's growth"}, storedCosts, growthOf),
 		costRatios(storedSection, []string{"ratio to River, ten times"}, storedCosts, life+"stored-10x/countersign", life+"stored-10x/river"),

@@ -42,18 +42,9 @@ var readModelsPart = part{
 func withBaselines(label, benchmark, variant string) row {
 	cellOf := func(database, distance string) cell {
 		name := "readmodels/" + benchmark + "/" + database + "/" + variant + "/" + distance
-		return text("%s (%s, %s)", rate(name, "ours/s"),
-			figure(formatSmallRatio, name, "x-hallgren"), figure(formatSmallRatio, name, "x-plain"))
+		return text("%s (%s, %s)", rate(name, "ours/s"), ratio(name, "x-hallgren"), ratio(name, "x-plain"))
 	}
 	return line(label, cellOf("sqlite", "near"), cellOf("postgres", "near"), cellOf("postgres", "distant"))
-}
-
-// formatSmallRatio is formatRatio for a value that it could round to zero.
-func formatSmallRatio(value float64) string {
-	if value < 0.01 {
-		return decimals(3)(value)
-	}
-	return formatRatio(value)
 }
 
 func duringRebuild(builder string) row {
