@@ -246,7 +246,7 @@ func TestDrill(t *testing.T) {
 func TestMistakesAreExplained(t *testing.T) {
 	newSQLiteNight(t)
 	for _, c := range [][2]string{
-		{"list mail", `"mail" is neither a subject, such as job/ID, nor the name of a job kind (see countersign list -h)` + "\n  to look for an id: countersign find mail"},
+		{"list mail", `"mail" is neither a record name, such as job/ID, nor the name of a job kind (see countersign list -h)` + "\n  to look for an id: countersign find mail"},
 		{"status mail", `the argument "mail" was taken for the database`},
 		{"list send-invoice", "quarantined"},
 		{"list -state cancelled job", "nothing"},

@@ -4,8 +4,8 @@
 //	countersign status                     # what waits, and what needs attention
 //	countersign list                       # jobs, effects, partitions and deliveries that are stuck
 //	countersign find order-42              # the records that have an id of yours
-//	countersign show SUBJECT               # the whole story of one of them, and what you can do
-//	countersign retry -reason "the mail server is back" SUBJECT
+//	countersign show RECORD                # the timeline of one of them, and what you can do
+//	countersign retry -reason "the mail server is back" RECORD
 //	countersign console                    # all of that in a browser
 //
 // Run countersign -h for all commands, and countersign COMMAND -h for one of them. The guide is docs/run/operating.md.

@@ -46,9 +46,9 @@ func TestSlipsChangeNothing(t *testing.T) {
 			"retry -all -reason outbox":                       `the list "outbox" follows`,
 			"erase -data-subject ann -reason staging.db":      "a database follows",
 			"cancel -reason r " + job + " \u2013dry-run":      "looks like the flag -dry-run",
-			"cancel -reason r " + job + " dry-run":            "is neither a subject",
+			"cancel -reason r " + job + " dry-run":            "is neither a record name",
 			"cancel -reason r " + job + " owner/order-1":      "is not possible for owner/order-1",
-			"cancel " + job + " -reason test orders " + other: "is neither a subject",
+			"cancel " + job + " -reason test orders " + other: "is neither a record name",
 		} {
 			assert.Contains(s, s.runWords(exitError, line), want, line)
 		}

@@ -137,7 +137,7 @@ func TestAlerts(t *testing.T) {
 		content, err := os.ReadFile("../alerts.yml")
 		require.NoError(t, err)
 		require.NoError(t, yaml.Unmarshal(content, &file))
-		command, label := regexp.MustCompile("`countersign (status|list|show SUBJECT)`"), regexp.MustCompile(`\$labels\.(\w+)`)
+		command, label := regexp.MustCompile("`countersign (status|list|show RECORD)`"), regexp.MustCompile(`\$labels\.(\w+)`)
 		known := exported(t)
 		alerts := map[string]string{} // expressions, by their metrics
 		for _, r := range file.Groups[0].Rules {

@@ -34,7 +34,7 @@ func choosingActs(o *options, f *flag.FlagSet) {
 	printing(o, f)
 	f.Func("operator", "only entries of the operator with this `name`", setUnlessEmpty(&o.actOperator))
 	f.Func("action", "only entries with this `action`, as the column ACTION has it: retry, run, cancel, undo, pause, erase, …", setUnlessEmpty(&o.actAction))
-	f.Func("record", "only entries about the record with this subject, or with this `id` of yours", setUnlessEmpty(&o.actRecord))
+	f.Func("record", "only entries about the record with this name, or with this `id` of yours", setUnlessEmpty(&o.actRecord))
 	f.Var(&o.actsSince, "since", "from this `time` on, as in 12h, 1w or 2026-03-01; 0 is for ever. The default is 1d, and 0 with another filter")
 	f.Var(&o.until, "until", "only entries before this `time`")
 	f.BoolVar(&o.newest, "newest", false, "the last entry comes first")
@@ -78,7 +78,7 @@ func printActs(ctx context.Context, c *call) (bool, error) {
 				continue
 			}
 			if out == nil {
-				out = c.table("TIME (UTC)", "OPERATOR", "ACTION", "SUBJECT", "REASON", "TITLE")
+				out = c.table("TIME (UTC)", "OPERATOR", "ACTION", "RECORD", "REASON", "TITLE")
 			}
 			out.row(a.At.UTC().Format(time.DateTime), a.Operator, a.Action, string(a.Subject), a.Reason, a.Title)
 		}

@@ -28,7 +28,7 @@ type eraseOptions struct {
 }
 
 var eraseCommand = command{
-	name: "erase", args: "-data-subject NAME | SUBJECT... | -id ID", example: `-reason "request 17 of the customer" -dry-run -data-subject customer-9`,
+	name: "erase", args: "-data-subject NAME | RECORD... | -id ID", example: `-reason "request 17 of the customer" -dry-run -data-subject customer-9`,
 	about:  "Erase personal data: of a person, of single records, or of all that have an id. It deletes answers, dead letters and errors. Owners, jobs and schedules end for good.",
 	access: Write, own: (*call).isRecord, most: anyNumber, run: erase, flags: func(o *options, f *flag.FlagSet) {
 		acting(o, f)
@@ -37,7 +37,7 @@ var eraseCommand = command{
 		singleFlag(f, &o.eraseID, "id", "erase all records that have this `id`, and what they have caused. The exit code is 1 if something remains")
 		singleFlag(f, &o.seen, "seen", "the confirmation `token` that -dry-run has printed: erase only if the records are still those. With -id, it is required if the preview has a warning")
 		singleFlag(f, &o.tenant, "tenant", "with -id: only the records of this `namespace`")
-		singleFlag(f, &o.listed, "listed", "with -id: decide about the subjects, which the erasure has listed. The `decision` is erase, or keep if they are somebody else's")
+		singleFlag(f, &o.listed, "listed", "with -id: decide about the named records, which the erasure has listed. The `decision` is erase, or keep if they are somebody else's")
 		f.BoolVar(&o.wholeID, "whole", false, "with -id: leave the names alone that have the id only as a part")
 		f.BoolVar(&o.scan, "scan", true, "with -id: read the names of all records; with -scan=false the preview reads only indexes, which is quick and can miss some")
 		f.IntVar(&o.limit, "limit", 0, "with -id: refuse an id that has more records than this; the default is 5000")
@@ -151,7 +151,7 @@ func (c *call) decideListed(ctx context.Context, query ops.ErasureQuery) error {
 	case !isKnown:
 		return c.misused("-listed must be erase or keep")
 	case query.ID == "" || len(c.args) == 0 || c.seen != "":
-		return c.misused("-listed needs -id and the subjects of listed records, and takes no -seen")
+		return c.misused("-listed needs -id and the names of listed records, and takes no -seen")
 	case strings.TrimSpace(c.reason) == "" || c.reason == placeholderReason:
 		return c.misused("-reason must say why")
 	}
@@ -270,7 +270,7 @@ func (c *call) printLimitsOfErasure(plan ops.ErasurePlan) {
 	c.printErasureRecords("Listed, because they may have this person's data", undecided)
 	if len(undecided) > 0 {
 		c.printSentences("To decide about them", []string{
-			"Read each one with show -payload. Then repeat this command with its subject and without -seen, and add",
+			"Read each one with show -payload. Then repeat this command with its record name and without -seen, and add",
 			"-listed erase if it is this person's, or -listed keep if it is somebody else's.",
 		})
 	}

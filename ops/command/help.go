@@ -25,7 +25,7 @@ var tasks = []struct {
 
 // terms explain the arguments of the commands.
 var terms = []string{
-	"A SUBJECT names a record, as in job/ID or effect/OWNER/ID: status, list and show print them. The beginning of a job's id will do.",
+	"A RECORD is a record name, such as job/ID or effect/OWNER/ID: status, list and show print them. The beginning of a job's id will do.",
 	"A LIST is jobs, flows, outbox, dead-letters, calls, partitions, schedules, kinds or owners.",
 	"A JOB-KIND is the name of a job kind or of a flow. If both have the same name, write job:NAME or flow:NAME.",
 }

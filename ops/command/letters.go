@@ -16,12 +16,12 @@ const (
 
 var (
 	replayCommand = command{
-		name: "replay", args: "SUBJECT...", about: "Have dead letters handled again by their consumer, the oldest of each order key first. A gate reopens a message that has used up its attempts, and repeats no call in doubt. A refused row of new_jobs becomes a job at once.",
+		name: "replay", args: "RECORD...", about: "Have dead letters handled again by their consumer, the oldest of each order key first. A gate reopens a message that has used up its attempts, and repeats no call in doubt. A refused row of new_jobs becomes a job at once.",
 		example: `-reason "the handler is fixed" delivery/orders:order-42`,
 		access:  Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Replay), flags: selecting,
 	}
 	withdrawCommand = command{
-		name: "withdraw", args: "SUBJECT...", about: "Take back replay requests that no consumer has picked up.",
+		name: "withdraw", args: "RECORD...", about: "Take back replay requests that no consumer has picked up.",
 		example: `-reason "the fix is not deployed" delivery/orders:order-42`,
 		access:  Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Withdraw), flags: selecting,
 	}

@@ -224,7 +224,7 @@ func (c *call) changeLimits(ctx context.Context, kinds []ops.KindLimits) error {
 		for i, k := range kinds {
 			items[i].Subject = k.Subject
 		}
-		return severalError(fmt.Sprintf("%q names several job kinds or limits, and each has its own values. Add -tenant, or name one by its subject", c.args[0]), items)
+		return severalError(fmt.Sprintf("%q names several job kinds or limits, and each has its own values. Add -tenant, or pass the record name of one", c.args[0]), items)
 	}
 	changed, err := ops.ChangeLimits(ctx, c.db, ops.LimitsChange{
 		Subject: kinds[0].Subject, Concurrency: c.concurrency, RateLimit: c.rateLimit, NoRateLimit: c.noRateLimit, Reset: c.resetLimits,

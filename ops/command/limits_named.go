@@ -71,7 +71,7 @@ func (c *call) readAllNamedLimits(ctx context.Context) ([]ops.NamedLimit, error)
 
 func (c *call) readWithKey(ctx context.Context, address inspect.LimitAddress) ([]ops.NamedLimit, error) {
 	if c.limitKey != nil && address.HasKey {
-		return nil, c.misused("the subject names a key already, so leave out -key")
+		return nil, c.misused("the record name has a key already, so leave out -key")
 	}
 	if c.limitKey != nil {
 		address = address.WithKey(*c.limitKey)

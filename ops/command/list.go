@@ -78,7 +78,7 @@ func (c *call) printItems(all []ops.Item) error {
 		fmt.Fprintln(c.out, "nothing")
 		return nil
 	}
-	head := []string{"SUBJECT", "STATE", "SINCE", "TITLE", "ERROR"}
+	head := []string{"RECORD", "STATE", "SINCE", "TITLE", "ERROR"}
 	if slices.ContainsFunc(all, func(i ops.Item) bool { return i.PayloadStart != "" }) {
 		head = append(head, "PAYLOAD")
 	} else if c.payload {
@@ -118,7 +118,7 @@ func remarkOn(i ops.Item) string {
 }
 
 func (c *call) printSchedules(all []ops.Item) error {
-	out := c.table("SUBJECT", "STATE", "NEXT (UTC)", "TITLE", "ERROR", "LAST RUN")
+	out := c.table("RECORD", "STATE", "NEXT (UTC)", "TITLE", "ERROR", "LAST RUN")
 	for _, i := range all {
 		next := "never"
 		if !i.Due.IsZero() {

@@ -83,7 +83,7 @@ func (c *call) observerNamed(ctx context.Context, arg string) (eventlog.Observer
 	case len(found) == 1:
 		return key, nil
 	case len(found) > 1:
-		return key, severalError(fmt.Sprintf("there are several observers %q: add -tenant, or pass one of these subjects", arg), found)
+		return key, severalError(fmt.Sprintf("there are several observers %q: add -tenant, or pass one of these record names", arg), found)
 	case ofProjection.Name != "":
 		return ofProjection, nil // the store says why not
 	}

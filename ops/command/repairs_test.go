@@ -262,7 +262,7 @@ func TestRetryTakesTheOwnIDOfAFlowAndReachesItsChildren(t *testing.T) {
 
 	_, err := pack.Start(t.Context(), w.db, "", &occurrence.RecordOptions{ID: "order-1"})
 	require.NoError(t, err)
-	assert.Contains(t, w.run(2, "retry -reason fixed order-1"), "name the record by its subject")
+	assert.Contains(t, w.run(2, "retry -reason fixed order-1"), "pass the record name instead")
 
 	acme := countersign.DefaultScope()
 	acme.Namespace = "acme"

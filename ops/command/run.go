@@ -24,7 +24,7 @@ const (
 type command struct {
 	name    string
 	alias   string // another name, or ""
-	args    string // after the database, as in "SUBJECT..."
+	args    string // after the database, as in "RECORD..."
 	about   string // the list of all commands has only its first sentence
 	example string // without the names of the program and the command
 	access  Access

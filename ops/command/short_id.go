@@ -74,5 +74,5 @@ func (c *call) completeCall(ctx context.Context, s countersign.Subject) (counter
 	case 1:
 		return wholes[0], nil
 	}
-	return "", fmt.Errorf("%s is ambiguous: the ids of several jobs begin with it. With -json, list prints whole subjects", s)
+	return "", fmt.Errorf("%s is ambiguous: the ids of several jobs begin with it. With -json, list prints whole record names", s)
 }

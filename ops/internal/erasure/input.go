@@ -66,7 +66,7 @@ func (p *planner) refuseSubject(ctx context.Context) error {
 			return err
 		}
 	}
-	return &countersign.MalformedError{Field: "id", Reason: "is the subject of a record: give your own id of the person, or erase that one record by its subject"}
+	return &countersign.MalformedError{Field: "id", Reason: "is a record name: give your own id of the person, or erase that one record by its name"}
 }
 
 // defaultErasureLimit is the default of [model.ErasureQuery].Limit.

@@ -39,7 +39,8 @@ var All = []Field{
 	},
 	{
 		Name: "name", pointer: func(f *model.Filter) any { return &f.Name },
-		Help:  "only outbox messages of this kind, partitions of this observer, or deliveries of the gate with this `name`",
+		Help: "only records with this `name`: jobs, flows and outbox messages of this kind, partitions of this observer,\n" +
+			"or deliveries and dead letters of this gate or handler of ack.Once. Of owners, those whose ids begin with it",
 		Label: "Name",
 	},
 	{
