@@ -89,7 +89,8 @@ type Message struct {
 type Contract struct {
 	Version uint32
 
-	// OperationScope is the first part of each record's key, as in "shop/payments". The second one is [Message].Key.
+	// OperationScope is the first part of each record's key, as in "shop/payments". The second one is [Message].Key. A
+	// scope has at most 255 bytes.
 	OperationScope string
 	// Fingerprints return the fields of a message that say what it asks for, by version. New messages get the highest version.
 	// Keep a version until no message in flight has it. If the function of the highest version

@@ -40,8 +40,9 @@ type Options struct {
 	// Publisher publishes the outbox messages. If it is nil, no relay runs.
 	Publisher relay.Publisher
 
-	// Keep is how long answers, finished jobs and flows, and published outbox messages are kept. Choose a time that is longer
-	// than any sender goes on retrying. With 0, nothing is deleted, and Run warns of that. [Forever] ends the warning.
+	// Keep is how long answers, the inbox records of owners, finished jobs and flows, and published outbox messages are
+	// kept. Choose a time that is longer than any sender goes on retrying. With 0, nothing is deleted, and Run warns of
+	// that. [Forever] ends the warning.
 	//
 	// It holds for the whole store, also for the records of other services that use the same tables.
 	Keep time.Duration
@@ -53,8 +54,8 @@ type Options struct {
 	// Role says which parts this process runs. The default is all of them.
 	Role Role
 
-	// Scope is the queue of the worker. The zero value is [countersign.DefaultScope], where jobs are recorded by default. A scope
-	// with only an event store means the queues of all its tenants.
+	// Scope is the queue of the worker. The zero value is [countersign.DefaultScope], where jobs are enqueued by
+	// default. A scope with only an event store means the queues of all its tenants.
 	Scope countersign.Scope
 
 	Worker occurrence.WorkerOptions // its Logger and StopTimeout are those below, unless you set them

@@ -26,7 +26,7 @@ type Constraint struct {
 	Name string         `json:"name"`
 	Kind ConstraintKind `json:"kind"`
 
-	// Covers lists the event types that the rule applies to.
+	// Covers lists the event types that the rule applies to, at most 100.
 	Covers []Covered `json:"covers"`
 
 	// RemovedBy lists event types that release what their source holds. The next event
@@ -47,7 +47,7 @@ type Covered struct {
 	// Properties of the content that together are the unique value, in this order. Each
 	// is the name of a member, or a JSON pointer if it begins with a slash.
 	//
-	// UniqueValue needs at least one property, UniqueEventType must have none. Missing
+	// UniqueValue needs 1 to 20 properties, and UniqueEventType must have none. Missing
 	// and null properties are left out. An event that has none of them is not checked
 	// and doesn't change which value its source holds.
 	Properties []string `json:"properties,omitempty"`

@@ -19,7 +19,7 @@ import (
 // caller of Start has taken, such as a room, because a flow that is cancelled before its first run makes no undo. The
 // flow needs [Options].GivesUp, or the worker refuses to start.
 //
-// The commit that ends the flow records one job in the flow's queue. That is after all undos, or at once if the flow
+// The commit that ends the flow enqueues one job in the flow's queue. That is after all undos, or at once if the flow
 // has never run. A child gets one too, and a flow with several rounds gets only one. h receives the input of Start, and
 // as cause the error that [Ref.Wait] returns, such as [ErrCancelled].
 //
@@ -28,7 +28,7 @@ import (
 // the same order key or unique key. An input that would hold the flow holds this job too.
 //
 // No job follows a flow that is replaced, aborted or erased. The erasure of a data subject waits for a job that is
-// recorded already, and the erasure of the flow itself or of its tenant cancels it.
+// enqueued already, and the erasure of the flow itself or of its tenant cancels it.
 func (d *Flow[In, Out]) OnGiveUp(
 	w *occurrence.Worker, h func(ctx context.Context, input In, job occurrence.Claimed, cause error) error,
 ) {

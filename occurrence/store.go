@@ -29,9 +29,9 @@ type Queue interface {
 	// fewer than Max although more are due.
 	ClaimOccurrences(ctx context.Context, req ClaimOccurrences) ([]Claimed, error)
 
-	// RenewLease extends a lease. You can also renew a lease that has ended, until another worker claims
-	// the occurrence, or another job gets its place in a [Limit]. After that, the error is a [*LeaseLostError]. The same rule applies to
-	// CompleteOccurrence, FailOccurrence and ReleaseOccurrence.
+	// RenewLease extends a lease. You can also renew a lease that has ended, until another worker claims the
+	// occurrence, or another job gets its slot in a [Limit]. After that, the error is a [*LeaseLostError]. The same
+	// rule applies to CompleteOccurrence, FailOccurrence and ReleaseOccurrence.
 	RenewLease(ctx context.Context, req RenewLease) (Settled, error)
 
 	// CompleteOccurrence marks the occurrence as completed. If it was already completed under this lease, Already is set.
@@ -82,7 +82,7 @@ type Operations interface {
 	RetryQuarantined(ctx context.Context, req RetryQuarantined) (Settled, error)
 
 	// CancelOccurrence ends an occurrence for good. If a worker has claimed it, its lease is lost,
-	// and a [Worker] ends the handler's context. The order key and the place among the live leases stay
+	// and a [Worker] ends the handler's context. The order key and the slot among the live leases stay
 	// taken until the lease ends, or until the worker tries to complete, fail or release the occurrence.
 	// If it has ended before, the error is a [*FinishedError]. If it was given up, and the job that
 	// compensates for it has not ended, the error is a [*GivenUpError].

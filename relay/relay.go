@@ -31,7 +31,7 @@ type Options struct {
 	Concurrency  int           // for how many owners it publishes at the same time, at most; 0 is DefaultConcurrency
 	AttemptLimit int           // after how many attempts an effect is parked, but never a [Message]; with 0, failures park nothing
 	Lease        time.Duration // how long others wait before they take over from a relay that is gone; 0 is DefaultLease
-	Timeout      time.Duration // when the context of Publish ends; 0 is DefaultTimeout
+	Timeout      time.Duration // cancels Publish, which is abandoned 10 seconds later; 0 is DefaultTimeout
 	StopTimeout  time.Duration // how long Publish can go on when the relay stops; 0 is DefaultStopTimeout
 
 	// Lookup asks the receiver whether an effect was published before. It is called for each [Publication] that is

@@ -8,8 +8,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// keyOf returns the key of a record, or "" if it has none. id is the record's [HeaderID]. Package broker explains the
-// rules for a dead letter that has come back.
+// keyOf returns the key of a record, or "" if it has none. id is the record's [HeaderID].
+//
+// A dead letter that an older release has published keeps its key if it returns. The option Key is first called on a
+// copy that has the letter's [HeaderSenderID] as its id. If the result is not the letter's [HeaderID], Key is called on
+// the unchanged letter. See [broker.KeyOfLetter].
 func (s *source) keyOf(r *kgo.Record, id string) string {
 	senderID := broker.ReadSenderID(headerTexts(r))
 	switch {

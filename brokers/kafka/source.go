@@ -21,10 +21,6 @@ type SourceOptions struct {
 	// Key returns what identifies the message for its sender. That is rarely the record's Key, which many records share. Nil
 	// takes the header [HeaderID]. If the result is empty, the key is the record's position, such as "orders/3/17": see
 	// [ack.Message].IDIsPosition. It must not change the record.
-	//
-	// A dead letter that an older release has published keeps its key if it returns: Key is first called on a copy that
-	// has the letter's [HeaderSenderID] as its id. If the result is not its [HeaderID], Key is called on the unchanged
-	// letter.
 	Key func(r *kgo.Record) string
 	// Payload returns what the handler gets. Nil takes the record's Value, which is nil for a tombstone. The payload also tells a
 	// repetition from a conflict. The result must be the same each time, and it must not change the record. When a dead letter is

@@ -33,8 +33,11 @@ func (s *source) keyOrPosition(msg jetstream.Msg, position string) (key string, 
 	return key, false
 }
 
-// keyOf returns the key of a message, or "" if it has none. Package broker explains the rules for a dead letter that
-// has come back.
+// keyOf returns the key of a message, or "" if it has none.
+//
+// A dead letter that an older release has published keeps its key if it returns. The option Key is first called on a
+// copy that has the letter's [HeaderSenderID] as its id. If the result is not the letter's [HeaderID], Key is called on
+// the unchanged letter. See [broker.KeyOfLetter].
 func (s *source) keyOf(msg jetstream.Msg) string {
 	header := msg.Headers()
 	letterKey := letterKeyOf(header)

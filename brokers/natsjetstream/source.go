@@ -23,10 +23,6 @@ type SourceOptions struct {
 	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. With DropRejected, it stays
 	// at the broker instead, and the consumer ends with a [*countersign.MalformedError]. In that replay, the message's
 	// Metadata has only its stream, its sequence in the stream and its timestamp.
-	//
-	// A dead letter that an older release has published keeps its key if it returns: Key is first called on a copy that
-	// has the letter's [HeaderSenderID] as its id. If the result is not its [HeaderID], Key is called on the unchanged
-	// letter.
 	Key func(msg jetstream.Msg) string
 	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
 	// which a relay has published it. Set [jetstream.Msg.Subject] to handle the messages of each subject in order.

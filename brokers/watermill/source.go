@@ -30,10 +30,6 @@ type SourceOptions struct {
 	//
 	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. With DropRejected, it stays
 	// at the broker instead, and the consumer ends with a [*countersign.MalformedError].
-	//
-	// A dead letter that an older release has published keeps its key if it returns with its [MetadataID] as the UUID:
-	// Key is first called on a copy whose UUID is the letter's [MetadataSenderID]. If the result is not MetadataID, Key
-	// is called on the unchanged letter.
 	Key func(msg *message.Message) string
 	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
 	// which a relay has published it.
@@ -177,7 +173,11 @@ const (
 	MetadataSenderID = "Countersign-Sender-Id" // the UUID that its message had, if that was not the key
 )
 
-// keyOf returns the key of a message, which may be a dead letter that has come back, or "".
+// keyOf returns the key of a message, or "" if it has none.
+//
+// A dead letter that an older release has published keeps its key if it returns with its [MetadataID] as the UUID. The
+// option Key is first called on a copy whose UUID is the letter's [MetadataSenderID]. If the result is not MetadataID,
+// Key is called on the unchanged letter. See [broker.KeyOfLetter].
 func (s *source) keyOf(msg *message.Message) string {
 	if s.o.Key == nil {
 		return defaultKey(msg)

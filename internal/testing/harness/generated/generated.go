@@ -2,7 +2,7 @@
 //
 // A part lies between two comments in a Markdown page:
 //
-//	<!-- generated: errors -->
+//	<!-- generated: metrics -->
 //	<!-- end -->
 //
 // A test builds the part from the code and calls [Check]. "make generate-go" runs those tests so that they write their parts.
