@@ -1,10 +1,9 @@
-import type { OutgoingHttpHeaders } from "node:http";
-import { create, type DescMethod, fromBinary, isMessage, toBinary } from "@bufbuild/protobuf";
+import { isMessage } from "@bufbuild/protobuf";
 import { type Client, Code, ConnectError, createClient, type Interceptor } from "@connectrpc/connect";
 import { flag, type Rule, text } from "./check.js";
-import { CountersignError, errorOfResponse, isTransient, malformed, UnknownOutcomeError } from "./errors.js";
+import { CountersignError, isTransient, malformed, UnknownOutcomeError } from "./errors.js";
 import { RecordOccurrencesResponseSchema, Store } from "./gen/countersign/v1/store_pb.js";
-import { http1Sockets, http2Sockets, type HttpResponse, type Sockets } from "./sockets.js";
+import { http1Sockets, http2Sockets, type Sockets } from "./sockets.js";
 import { backoffMs, sleep } from "./time.js";
 
 export interface ConnectionOptions {
@@ -43,68 +42,26 @@ export interface CallSettings {
 /** The way to the servers behind one URL. */
 export class Connection {
   readonly sockets: Sockets;
-  /** Connect's client, for streams and for `Client.store`. */
   readonly store: StoreClient;
-  readonly #authorization: { authorization?: string };
 
   constructor(options: ConnectionOptions) {
-    const authorization = "token" in options ? `Bearer ${parseToken(options.token)}` : "";
-    const interceptors = authorization ? [authorize(authorization)] : [];
-    this.#authorization = authorization ? { authorization } : {};
+    const interceptors = "token" in options ? [authorize(options.token)] : [];
     const settings = { baseUrl: parseUrl(options.url), interceptors, acceptCompression: [] }; // compression can hold a stream back
     this.sockets = options.http2 ? http2Sockets(settings) : http1Sockets(settings);
     this.store = createClient(Store, this.sockets.transport);
   }
 
-  /**
-   * Sends a request once. Each error is a {@link CountersignError}.
-   *
-   * It speaks the Connect protocol itself: a POST of one message. Connect's client writes a request in three pieces, and
-   * makes several signals, iterators and errors for each call, which costs a busy worker much of its CPU time.
-   */
+  /** Sends a request once. Each error is a {@link CountersignError}. */
   async call<M extends Method>(method: M, request: Request<M>, { signal, timeoutMs = 5_000, headers = [] }: CallSettings): Promise<Reply<M>> {
-    const { name, input, output }: DescMethod = Store.method[method];
+    const send = this.store[method] as (request: unknown, settings: CallSettings) => Promise<Reply<M>>;
     try {
-      const body = toBinary(input, create(input, request as Record<string, unknown>));
-      const response = await this.#post(`/${Store.typeName}/${name}`, Object.fromEntries(headers), body, Math.ceil(timeoutMs), signal);
-      const failure = errorOfResponse(response);
-      if (failure) throw failure;
-      const reply = fromBinary(output, response.body) as Reply<M>;
+      const reply = await send(request, { signal, headers, timeoutMs: Math.ceil(timeoutMs) });
       if (isEmpty(reply)) throw new UnknownOutcomeError("the response is empty, so it is not from a countersign server");
       return reply;
     } catch (error) {
       if (error instanceof ConnectError && error.code === Code.DeadlineExceeded) this.sockets.distrust();
       throw CountersignError.from(error);
     }
-  }
-
-  #post(path: string, extra: OutgoingHttpHeaders, body: Uint8Array, timeoutMs: number, signal?: AbortSignal): Promise<HttpResponse> {
-    const headers = {
-      "content-type": "application/proto",
-      "content-length": body.length,
-      "connect-protocol-version": "1",
-      "connect-timeout-ms": timeoutMs,
-      "user-agent": "countersign-client",
-      ...this.#authorization,
-      ...extra,
-    };
-    return new Promise((resolve, reject) => {
-      signal?.throwIfAborted();
-      const end = (result: HttpResponse | Error) => {
-        clearTimeout(timer);
-        signal?.removeEventListener("abort", onAbort);
-        if ("body" in result) resolve(result);
-        else reject(ConnectError.from(result, Code.Unavailable));
-      };
-      const giveUp = (error: ConnectError) => {
-        end(error);
-        cancel();
-      };
-      const onAbort = () => giveUp(ConnectError.from(signal?.reason, Code.Canceled));
-      const cancel = this.sockets.post(path, headers, body, end);
-      const timer = setTimeout(() => giveUp(new ConnectError("the operation timed out", Code.DeadlineExceeded)), timeoutMs);
-      signal?.addEventListener("abort", onAbort);
-    });
   }
 }
 
@@ -134,16 +91,12 @@ function parseUrl(given: unknown): string {
   return url.origin + url.pathname.replace(/\/+$/, "");
 }
 
-function parseToken(given: unknown): string {
+function authorize(given: unknown): Interceptor {
   const token = typeof given === "string" ? given.trim() : ""; // one from a file ends with a line break
   if (token === "") throw malformed("token is not set: pass the server's token as a string, or leave the option out if it needs none");
   if (!/^[ -~]+$/.test(token)) throw malformed("token must have only printable ASCII characters");
-  return token;
-}
-
-function authorize(authorization: string): Interceptor {
   return (next) => (request) => {
-    request.header.set("authorization", authorization);
+    request.header.set("authorization", `Bearer ${token}`);
     return next(request);
   };
 }

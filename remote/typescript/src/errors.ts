@@ -1,6 +1,5 @@
-import { Code, ConnectError } from "@connectrpc/connect";
+import { ConnectError } from "@connectrpc/connect";
 import { type Error as Detail, ErrorSchema } from "./gen/countersign/v1/store_pb.js";
-import type { HttpResponse } from "./sockets.js";
 
 /** The base of this package's errors. Its subclass says whether anything was written, and what to do next. */
 export class CountersignError extends Error {
@@ -54,34 +53,6 @@ export class FlowError extends CountersignError {
 function isUnsent(error: unknown): boolean {
   const { code = "", cause } = error as NodeJS.ErrnoException;
   return ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN"].includes(code) || (Boolean(cause) && isUnsent(cause));
-}
-
-/** The body of an error in the Connect protocol. A proxy can send any other JSON. */
-interface ErrorBody {
-  code?: unknown;
-  message?: unknown;
-  details?: { type: string; value: string }[];
-}
-
-/** Returns the error that a response stands for, or nothing if its body is a message. {@link isStray} reads its text. */
-export function errorOfResponse({ status, headers, body }: HttpResponse): ConnectError | undefined {
-  const { "content-type": type = "", "content-encoding": encoding = "identity" } = headers;
-  if (encoding.toLowerCase() !== "identity") return new ConnectError(`unsupported response encoding "${encoding}"`);
-  if (status === 200) return type.toLowerCase() === "application/proto" ? undefined : new ConnectError(`unsupported content type ${type}`);
-  try {
-    const { code, message, details = [] } = JSON.parse(body.toString()) as ErrorBody;
-    const error = new ConnectError(typeof message === "string" ? message : `HTTP ${status}`, parseCode(code));
-    error.details = details.map(({ type, value }) => ({ type, value: Buffer.from(value, "base64") }));
-    return error;
-  } catch {
-    return new ConnectError(`HTTP ${status}`);
-  }
-}
-
-/** Turns `not_found` into `Code.NotFound`. */
-function parseCode(code: unknown): Code {
-  const name = String(code).replace(/(?:^|_)(.)/g, (_, letter: string) => letter.toUpperCase());
-  return /^[A-Z]/.test(name) && name in Code ? Code[name as keyof typeof Code] : Code.Unknown;
 }
 
 const classes: Record<string, typeof CountersignError> = { refused: RefusedError, conflict: ConflictError, retryable: RetryableError };

@@ -1,16 +1,13 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import * as http from "node:http";
-import * as http2 from "node:http2";
 import { join } from "node:path";
 import { describe, it } from "node:test";
 import { promisify } from "node:util";
 import { create, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
-import { Code, ConnectError } from "@connectrpc/connect";
 import { Client, CountersignError, insertJob, RefusedError } from "countersign-client";
 import { FlowResultSchema } from "countersign-client/proto";
-import { type Fault, listen, startHttpProxy } from "./proxies.mjs";
+import { type Fault, startHttpProxy } from "./proxies.mjs";
 import { newKind, startProgram, startServer, temporaryFolder, token } from "./server.mjs";
 
 const { url, client, read } = await startServer();
@@ -67,36 +64,6 @@ describe("a client", { concurrency: true }, () => {
     await assert.rejects(new Client({ url, token: "wrong" }).record("k", 1), { name: "RefusedError", type: "unauthenticated" });
     const site = await startHttpProxy(t, url, () => ({ status: 404 }));
     await assert.rejects(new Client({ url: site.url, token }).record("k", 1), { type: "wrong_url", message: /HTTP 404/ });
-  });
-
-  for (const isHttp2 of [false, true]) {
-    it(`keeps the code of an error, with http2: ${String(isHttp2)}`, async () => {
-      const error = await new Client({ url, token, http2: isHttp2 }).readFlow("review", newKind()).catch((thrown: unknown) => thrown);
-      assert(error instanceof RefusedError && error.cause instanceof ConnectError);
-      assert.deepEqual([error.type, error.cause.code], ["unknown_flow", Code.NotFound]);
-    });
-
-    it(`posts below the URL's path, and takes no part of a response for the whole, with http2: ${String(isHttp2)}`, async (t) => {
-      const seen: unknown[] = [];
-      const part = toBinary(FlowResultSchema, create(FlowResultSchema, { state: "completed", result: "1" }));
-      const cutOff = (request: http.IncomingMessage | http2.Http2ServerRequest, response: http.ServerResponse | http2.Http2ServerResponse) => {
-        seen.push(request.url, Number(request.headers["content-length"]) > 0);
-        response.setHeader("content-type", "application/proto");
-        (response as NodeJS.WritableStream).write(part, () => response.destroy(new Error("cut off")));
-      };
-      const server = await listen(t, isHttp2 ? http2.createServer(cutOff) : http.createServer(cutOff));
-      const waiter = new Client({ url: `${server}/jobs/`, token, http2: isHttp2, retryForMs: 0 });
-      await assert.rejects(waiter.waitForFlow("f", "1"), { name: "UnknownOutcomeError" });
-      assert.deepEqual(seen, ["/jobs/countersign.v1.Store/GetFlowResult", true]);
-    });
-  }
-
-  it("takes no JSON of a proxy for the server's answer", async (t) => {
-    for (const body of ["null", "[]", "{", '{"code": "toString", "message": 1}', '{"details": [null]}', '{"details": [{"value": 1}]}']) {
-      const proxy = await startHttpProxy(t, url, () => ({ status: 502, type: "application/json", body }));
-      const call = new Client({ url: proxy.url, token, retryForMs: 0 }).record("k", 1);
-      await assert.rejects(call, { name: "UnknownOutcomeError", message: /HTTP 502/ });
-    }
   });
 
   it("starts, signals and cancels a flow", async () => {
