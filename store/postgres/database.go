@@ -73,13 +73,16 @@ func (s *Store) read(ctx context.Context, makes func() *pgsql.Statement, reads .
 		defer s.watchLastServer(conn.Conn())()
 		run, cancel := s.bounded(ctx)
 		defer cancel()
-		statements := []*pgsql.Statement{makes()}
-		if p := statements[0].Planning; p != pgsql.AnyPlan {
-			statements = []*pgsql.Statement{{Text: "SELECT " + pgsql.PlannerSettings[p].Set}, statements[0]}
-		}
+		statements := []*pgsql.Statement{nil, makes()}
 		var state sessionState
-		if slices.ContainsFunc(reads, isDurable) {
-			statements = append(statements, s.askState(&state))
+		switch p := statements[1].Planning; {
+		case slices.ContainsFunc(reads, isDurable):
+			statements[0] = s.askState(&state)
+			statements[0].Text = statements[0].Carrier.SettingToEnd[p]
+		case p != pgsql.AnyPlan:
+			statements[0] = &pgsql.Statement{Text: "SELECT " + pgsql.PlannerSettings[p].Set}
+		default:
+			statements = statements[1:]
 		}
 		stuck := s.unlessStuck(conn.Conn(), s.options.BusyTimeout, func() { err = ownSession{conn}.run(run, statements...) })
 		if stuck && err != nil {

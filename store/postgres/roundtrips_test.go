@@ -2,12 +2,14 @@ package postgres_test
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"strconv"
 	"sync/atomic"
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -161,4 +163,50 @@ func TestRoundTripsOfACompletion(t *testing.T) {
 			return jobs[n].Complete(ctx, tx)
 		})
 	}))
+}
+
+// A batchLog is a tracer that keeps the texts of the last batch whose context is marked with [isLogged].
+type batchLog struct {
+	statementCounter
+	last []string
+}
+
+type isLogged struct{}
+
+func (l *batchLog) TraceBatchStart(ctx context.Context, _ *pgx.Conn, data pgx.TraceBatchStartData) context.Context {
+	if ctx.Value(isLogged{}) != nil {
+		l.last = nil
+		for _, q := range data.Batch.QueuedQueries {
+			l.last = append(l.last, q.SQL)
+		}
+	}
+	return ctx
+}
+
+func openLogged(t *testing.T) (context.Context, *postgres.Store, *batchLog) {
+	t.Helper()
+	config, err := pgxpool.ParseConfig(suiteDatabase(t, serverDSN(t)))
+	require.NoError(t, err)
+	log := &batchLog{}
+	config.ConnConfig.Tracer = log
+	pool, err := pgxpool.NewWithConfig(t.Context(), config)
+	require.NoError(t, err)
+	t.Cleanup(pool.Close)
+	s, err := postgres.New(t.Context(), pool, &postgres.Options{BusyTimeout: patience, PollOnly: true})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = s.Close() })
+	return context.WithValue(t.Context(), isLogged{}, true), s, log
+}
+
+func TestStateReadsOnlyWhatItsOwnerCanHave(t *testing.T) {
+	parallel(t)
+	ctx, s, log := openLogged(t)
+	for mode, needless := range map[durable.Mode]string{durable.EventHistory: ".snapshots", durable.Snapshot: ".history"} {
+		owner := fmt.Sprint("of ", mode)
+		require.NoError(t, errorOf(s.CreateOwner(ctx, durable.CreateOwner{Owner: owner, Mode: mode})))
+		require.NoError(t, errorOf(s.LoadOwner(ctx, durable.LoadOwner{Owner: owner, Parts: &durable.Parts{State: true}})))
+		require.Len(t, log.last, 2, "the state with the planner's settings, and the read")
+		assert.NotContains(t, log.last[1], needless)
+		assert.NotContains(t, log.last[1], "due_kind", "a column of the relays")
+	}
 }

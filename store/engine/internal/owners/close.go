@@ -24,7 +24,7 @@ func (o *Owners) ReadClosing(ctx context.Context, owner string) (durable.Closing
 		return durable.Closing{}, err
 	}
 	var read *table.Read[schema.ClosingRow]
-	_, err := o.view(ctx, owner, func(key int64) []*driver.Read {
+	_, err := o.view(ctx, owner, func(key int64, _ durable.Mode) []*driver.Read {
 		read = table.Find(ownerrows.ClosingOf, schema.ClosingRow{Owner: key})
 		return []*driver.Read{&read.Read}
 	})

@@ -18,7 +18,7 @@ func (o *Owners) ListMessages(ctx context.Context, req durable.ListMessages) ([]
 		return nil, err
 	}
 	var page *table.Read[schema.InboxRow]
-	if _, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
+	if _, err := o.view(ctx, req.Owner, func(key int64, _ durable.Mode) []*driver.Read {
 		page = table.Find(messagesAfter, schema.InboxRow{Owner: key, InboxRecord: durable.InboxRecord{ID: req.After}})
 		page.Limit = cmp.Or(req.Limit, durable.DefaultPageLimit)
 		return []*driver.Read{&page.Read}

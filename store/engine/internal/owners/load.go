@@ -31,30 +31,35 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 	if err := req.Check(); err != nil {
 		return durable.Image{}, err
 	}
+	if o == nil {
+		return durable.Image{}, store.ErrClosed
+	}
+	view := ownerrows.View
+	if p := req.Parts; p != nil && p.State && len(p.Inbox) == 0 { // a command looks for its message
+		view = ownerrows.Peek
+	}
 	var history, snapshot *table.Read[schema.RecordRow]
 	var inbox *table.Read[schema.InboxRow]
 	var outbox, pending, sent *table.Read[schema.EffectRow]
 	var receipts *table.Read[schema.ReceiptRow]
-	head, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
-		history = table.Find(historyAfter)
+	head, err := view(ctx, o.db, o.rows, req.Owner, func(key int64, mode durable.Mode) []*driver.Read {
 		snapshot = table.Find(snapshotOf)
-		pending = table.Find(pendingAfter)
-		inbox = table.Find(inboxOf)
 		outbox = table.Find(outboxOf)
-		receipts = table.Find(schema.ReceiptsOf)
 		sent = table.Find(sentByID)
 		if p := req.Parts; p == nil {
-			history.Add(schema.RecordRow{Owner: key})
+			history = table.Find(historyAfter, schema.RecordRow{Owner: key})
 			snapshot.Add(schema.RecordRow{Owner: key})
-			inbox.Add(schema.InboxRow{Owner: key})
+			inbox = table.Find(inboxOf, schema.InboxRow{Owner: key})
 			outbox.Add(schema.EffectRow{Owner: key})
-			receipts.Add(schema.ReceiptRow{Owner: key})
+			receipts = table.Find(schema.ReceiptsOf, schema.ReceiptRow{Owner: key})
+			pending = table.Find(pendingAfter)
 			addPending(pending, schema.EffectRow{Owner: key})
 		} else {
 			history = table.Find(historyPage)
 			pending = table.Find(pendingPage)
-			if p.State { // an owner has a history or a snapshot
+			if p.State && mode == durable.Snapshot {
 				snapshot.Add(schema.RecordRow{Owner: key})
+			} else if p.State {
 				history.Add(schema.RecordRow{Owner: key, Record: durable.Record{Position: p.StateAfter}})
 				history.Limit = cmp.Or(p.HistoryLimit, durable.DefaultPageLimit)
 			}
@@ -122,7 +127,7 @@ func (o *Owners) ReadHistory(ctx context.Context, req durable.ReadHistory) ([]du
 		return nil, err
 	}
 	var page *table.Read[schema.RecordRow]
-	_, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
+	_, err := o.view(ctx, req.Owner, func(key int64, _ durable.Mode) []*driver.Read {
 		page = table.Find(historyPage, schema.RecordRow{Owner: key, Record: durable.Record{Position: req.After}})
 		page.Limit = cmp.Or(req.Limit, durable.DefaultPageLimit)
 		return []*driver.Read{&page.Read}
@@ -139,7 +144,7 @@ func (o *Owners) ReadPending(ctx context.Context, req durable.ReadPending) ([]du
 		return nil, err
 	}
 	var page *table.Read[schema.EffectRow]
-	_, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
+	_, err := o.view(ctx, req.Owner, func(key int64, _ durable.Mode) []*driver.Read {
 		page = table.Find(pendingPage)
 		addPending(page, schema.EffectRow{Owner: key, Effect: durable.Effect{ID: req.AfterID, AcceptedAt: req.AfterAccepted}})
 		page.Limit = cmp.Or(req.Limit, durable.DefaultPageLimit)
@@ -152,7 +157,7 @@ func (o *Owners) ReadPending(ctx context.Context, req durable.ReadPending) ([]du
 }
 
 // view is [ownerrows.View] on a store that can be closed.
-func (o *Owners) view(ctx context.Context, owner string, belonging func(key int64) []*driver.Read) (durable.Head, error) {
+func (o *Owners) view(ctx context.Context, owner string, belonging ownerrows.Belonging) (durable.Head, error) {
 	if o == nil {
 		return durable.Head{}, store.ErrClosed
 	}

@@ -134,7 +134,7 @@ func (p *Projections) ReadLatest(ctx context.Context, req projection.ReadLatest)
 		return nil, err
 	}
 	var latest *table.Read[schema.LatestRow]
-	if _, err := ownerrows.View(ctx, p.db, p.rows, req.Owner, func(key int64) []*driver.Read {
+	if _, err := ownerrows.View(ctx, p.db, p.rows, req.Owner, func(key int64, _ durable.Mode) []*driver.Read {
 		latest = table.Find(latestOf, schema.LatestRow{Owner: key})
 		return []*driver.Read{&latest.Read}
 	}); err != nil {

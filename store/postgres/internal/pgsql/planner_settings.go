@@ -73,14 +73,16 @@ func callsFor(settings ...setting) settingCalls {
 type Carrier struct {
 	Text               string
 	Setting, restoring [len(PlannerSettings)]string // by planning
+	SettingToEnd       [len(PlannerSettings)]string // like Setting, for a transaction that need not restore them
 }
 
 // NewCarrier prepares the forms of a text for each planning.
 func NewCarrier(text string) *Carrier {
 	c := &Carrier{Text: text}
-	c.Setting[AnyPlan], c.restoring[AnyPlan] = text, text
+	c.Setting[AnyPlan], c.SettingToEnd[AnyPlan], c.restoring[AnyPlan] = text, text, text
 	for p := NoSortsIfKept; p <= AllSettings; p++ {
 		c.Setting[p] = text + ", " + PlannerSettings[p].saveAndSet
+		c.SettingToEnd[p] = text + ", " + PlannerSettings[p].Set
 		c.restoring[p] = text + ", " + PlannerSettings[p].Restore
 	}
 	return c
