@@ -5,6 +5,8 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/handlertx"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -25,6 +27,8 @@ func Atomic[T Ledger](db TxStore[T], f func(ctx context.Context, tx T, a *Attemp
 	if db == nil || f == nil {
 		return nil
 	}
+	backend := port.OfBackend(db)
+	beginsTransactions := backend != nil && !backend.IsTx() // a wrapper or a transaction may have an old snapshot
 	return func(ctx context.Context, a *Attempt) (Evidence, error) {
 		if a == nil || a.task == nil {
 			return Evidence{}, &countersign.MalformedError{Field: "attempt", Reason: "is not from a gate"}
@@ -33,9 +37,20 @@ func Atomic[T Ledger](db TxStore[T], f func(ctx context.Context, tx T, a *Attemp
 		var record Record
 		var failure error
 		hasBegun := false
-		err := db.InTx(runner.ForHandler(ctx), func(ctx context.Context, tx T) error {
+		readsFirst := beginsTransactions && a.first != nil
+		ctx = handlertx.WithCaller(runner.ForHandler(ctx), func(c *handlertx.Caller) { c.ReadsAhead = readsFirst })
+		err := db.InTx(ctx, func(ctx context.Context, tx T) error {
 			a.task.writing.Store(true)
 			defer a.task.writing.Store(false)
+			// A run that follows a failure of f may be for its SET TRANSACTION, which no read may precede.
+			readsFirst = readsFirst && failure == nil
+			admit := tx.AdmitDelivery
+			if readsFirst {
+				var err error
+				if admit, err = prepareAdmission(ctx, tx, a.first); err != nil {
+					return err
+				}
+			}
 			hasBegun = true
 			var steps []Step
 			if e, failure = f(ctx, tx, a); failure == nil {
@@ -51,7 +66,7 @@ func Atomic[T Ledger](db TxStore[T], f func(ctx context.Context, tx T, a *Attemp
 			}
 			req := *a.first
 			req.Steps = steps
-			res, err := tx.AdmitDelivery(ctx, req)
+			res, err := admit(ctx, req)
 			if record = res.Record; err == nil && res.Refused != "" {
 				err = &RefusedError{Key: req.Key, State: record.State, Event: Admit, Reason: NotAllowed}
 			}
@@ -74,6 +89,23 @@ func Atomic[T Ledger](db TxStore[T], f func(ctx context.Context, tx T, a *Attemp
 		a.task.done.Store(&record)
 		return e, nil
 	}
+}
+
+// An admitFunc is [Ledger.AdmitDelivery].
+type admitFunc = func(context.Context, AdmitDelivery) (Admitted, error)
+
+// An admissionPort is the port of a transaction that can read for a first delivery before its handler runs.
+type admissionPort interface {
+	// PrepareAdmission returns the function that admits req with its steps. If it finds a record of the message, the
+	// error is the [*RefusedError] that the admission would get.
+	PrepareAdmission(ctx context.Context, req AdmitDelivery) (admitFunc, error)
+}
+
+func prepareAdmission(ctx context.Context, tx Ledger, req *AdmitDelivery) (admitFunc, error) {
+	if p, ok := port.OfBackend(tx).(admissionPort); ok {
+		return p.PrepareAdmission(ctx, *req)
+	}
+	return tx.AdmitDelivery, nil
 }
 
 // A databaseError comes from the database, and not from the handler. The message comes again, and the attempt isn't recorded as failed.

@@ -14,6 +14,9 @@ type Caller struct {
 	// IsLeased says that another process may take the work over after the context's deadline, so a server may end the
 	// transaction then.
 	IsLeased bool
+	// ReadsAhead says that a read precedes the handler, but not in a run that follows the handler's error. So such a run
+	// can begin with the handler's SET TRANSACTION.
+	ReadsAhead bool
 	// Endings learns whether a handler has called Commit or Rollback on the handle of its transaction.
 	Endings *Endings
 	// IsLastRun reports whether the running handler can't be repeated. Its requests then make no guess that another run

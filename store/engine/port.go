@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/deadletter"
@@ -105,6 +106,7 @@ type txPort struct {
 	tx         Tx
 	guard      *guard // nil outside of [InTx]
 	savepoints *savepoint.Stack
+	isRemote   bool // the database is on a server
 }
 
 func (p *txPort) Engine() any                  { return p.tx }
@@ -120,6 +122,14 @@ func (p *txPort) Leases() handlertx.Leases { return jobs.TxLeases{Queues: p.queu
 // LockMessages implements [messagelock.Port].
 func (p *txPort) LockMessages(ctx context.Context, req messagelock.Request) ([]once.Record, error) {
 	return answers.LockMessages(ctx, p.db, req)
+}
+
+// PrepareAdmission is for [ack.Atomic].
+func (p *txPort) PrepareAdmission(ctx context.Context, req ack.AdmitDelivery) (ledger.AdmitFunc, error) {
+	if !p.isRemote {
+		return p.ledger.AdmitDelivery, nil
+	}
+	return ledger.PrepareAdmission(ctx, p.ledger, req)
 }
 
 // operations are the same for a store and a transaction.

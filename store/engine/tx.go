@@ -88,6 +88,7 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 	}
 	*p = txPort{operations: operations{jobs.KindPausesOf(queues), h.DB, sealer, tx.Ledger, queues, tx.Relays}, tx: tx}
 	p.guard, _ = db.(*guard)
+	p.isRemote = base.handle.Remote
 	p.savepoints = savepoint.NewStack(savepointerOf(db), settlement)
 	return tx, func() {
 		settlement.Commit()

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
@@ -162,6 +163,16 @@ func TestRoundTripsOfACompletion(t *testing.T) {
 			}
 			return jobs[n].Complete(ctx, tx)
 		})
+	}))
+}
+
+func TestRoundTripsOfAGate(t *testing.T) {
+	parallel(t)
+	s := openCounted(t, suiteDatabase(t, serverDSN(t)), "")
+	source := startSalesGate(t, s.Store, time.Hour, doNothing)
+	assert.Equal(t, 3, s.roundTrips(t, func(n int) error {
+		assert.Equal(t, "ack", source.deliver(strconv.Itoa(n), time.Now()))
+		return nil
 	}))
 }
 

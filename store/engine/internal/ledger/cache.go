@@ -9,12 +9,18 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// A Cache has the records that were written last, by their text. Most are read again soon, and decoding takes long.
+// A Cache has the records that were written last, by their keys. Most are read again soon, and decoding takes long.
 type Cache struct {
 	mu      sync.Mutex
-	records map[string]ack.Record
+	records map[string]cachedRecord
 
 	leases clockjump.Leases // has its own lock
+}
+
+// A cachedRecord counts only for a row that has its text.
+type cachedRecord struct {
+	text   string
+	record ack.Record
 }
 
 const cachedRecords = 1_000
@@ -23,19 +29,19 @@ func (c *Cache) add(row schema.EvidenceRow, r ack.Record) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.records == nil || len(c.records) >= cachedRecords {
-		c.records = map[string]ack.Record{}
+		c.records = map[string]cachedRecord{}
 	}
-	c.records[row.Key+"\n"+row.Record] = r
+	c.records[row.Key] = cachedRecord{row.Record, r}
 }
 
 // record returns the record of a row.
 func (c *Cache) record(row schema.EvidenceRow, now time.Time) (ack.Record, error) {
 	c.mu.Lock()
-	r, known := c.records[row.Key+"\n"+row.Record]
+	cached, known := c.records[row.Key]
 	c.mu.Unlock()
-	if !known {
+	if !known || cached.text != row.Record {
 		return row.Decode(now)
 	}
-	r.AsOf = now
-	return r, nil
+	cached.record.AsOf = now
+	return cached.record, nil
 }

@@ -14,6 +14,7 @@ import (
 var (
 	evidenceOf       = table.NewQuery(schema.EvidenceTable, "message_key", "", table.Confirmed)
 	lockEvidence     = table.With(evidenceOf, table.Locked)
+	peekEvidence     = table.With(evidenceOf) // neither locks nor waits for a standby
 	evidenceAfter    = table.NewQuery(schema.EvidenceTable, "", "message_key")
 	evidenceByExpiry = table.NewQuery(schema.EvidenceTable, "", "expires_at message_key")
 	refusedByExpiry  = table.NewQuery(schema.RefusedTable, "", "expires_at message_key delivery")
