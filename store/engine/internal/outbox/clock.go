@@ -25,9 +25,9 @@ type clockRepair struct {
 // repairTimes takes the result of a search, and carries out a step of the repair if one is due. It reports whether that has changed
 // anything.
 func (r *Relays) repairTimes(ctx context.Context, found *dueOwners) (hasChanged bool, err error) {
-	c := &r.clock
+	c := r.clock
 	now := found.now
-	if r.settlement != nil { // it runs in a user's transaction
+	if c == nil { // it runs in a user's transaction
 		return false, nil
 	}
 	c.See(now)
