@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/assert"
@@ -160,4 +161,17 @@ func TestHandlersThatRaceForAnIDRunOnce(t *testing.T) {
 	}
 	assert.EqualValues(t, ids, winners.Load())
 	assert.Equal(t, before+ids*rivals, s.sales(t))
+}
+
+func TestTriedRecordKeepsItsDataSubject(t *testing.T) {
+	parallel(t)
+	s := openDeferring(t, suiteDatabase(t, serverDSN(t)))
+	job, runs, err := shipTyped(countersign.WithDataSubject(t.Context(), "ada"), s.Store, "new", 0)
+	require.NoError(t, errors.Join(err, job.Err))
+	assert.Equal(t, 1, runs)
+	_, err = ops.EraseDataSubject(t.Context(), s.Store, ops.Decision{Operator: "ann", Reason: "request"}, "ada", nil)
+	require.NoError(t, err)
+	erased, err := shipping.Ref("new").Read(t.Context(), s.Store)
+	require.NoError(t, err)
+	assert.False(t, erased.HasPayload)
 }

@@ -43,7 +43,7 @@ func (s *Store) IsClosed() bool { return s.calls.Closed() }
 func (s *Store) ForgetGuardNeed() { s.guardsLeft.Store(0) }
 
 // AgeState makes the transaction's answer about standbys too old for its commit.
-func (t *Tx) AgeState() { t.snapshot.began = t.snapshot.began.Add(-freshState) }
+func (t *Tx) AgeState() { t.snapshot.askedAt = t.snapshot.askedAt.Add(-freshState) }
 
 // ForgetStandby makes the store behave as if the standby had just been configured.
 func (s *Store) ForgetStandby() { s.expectsStandby.Store(false) }

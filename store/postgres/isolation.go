@@ -53,6 +53,7 @@ func (s *Store) bodyLevel(ctx context.Context, conn *pgx.Conn) (pgx.TxIsoLevel, 
 type snapshot struct {
 	sessionState
 	began   time.Time              // zero in a caller's transaction
+	askedAt time.Time              // when a body has last asked for the sessionState, or earlier
 	changes map[*driver.Table]bool // the tables that requests have written to; true if they have deleted there
 	shown   map[*driver.Table]bool // the tables of which the user has seen the snapshot
 }

@@ -137,6 +137,18 @@ func TestStatementsOfAMessage(t *testing.T) {
 		require.NoError(t, err)
 	}
 	assert.EqualValues(t, 7, counter.n.Load(), "BEGIN, opening, answer; planner, all writes, state, COMMIT")
+
+	fewest := int64(math.MaxInt64) // a slow run asks for the state again
+	for n := range countedCalls {
+		counter.n.Store(0)
+		_, err := once.Do(t.Context(), s, sale("typed"+strconv.Itoa(n)), func(ctx context.Context, tx *postgres.Tx) (int, error) {
+			tx.AgeState()
+			return 0, errorOf(shipping.Record(ctx, tx, n, &occurrence.RecordOptions{ID: strconv.Itoa(n)}))
+		})
+		require.NoError(t, err)
+		fewest = min(fewest, counter.n.Load())
+	}
+	assert.EqualValues(t, 7, fewest, "BEGIN, opening, answer; state with planner, the job; the answer, COMMIT")
 }
 
 func TestPgBouncerAddsNoRoundTrips(t *testing.T) {
