@@ -397,7 +397,7 @@ func TestOnlyAFastStreamOfLeasedJobsWaitsForSharedChecks(t *testing.T) {
 		jobsPerRead  int
 	}{
 		"300 a second":   {gap: 3300 * time.Microsecond, maxWait: time.Millisecond},
-		"2,000 a second": {gap: 500 * time.Microsecond, maxWait: 13 * time.Millisecond, jobsPerRead: 15},
+		"2,000 a second": {gap: 500 * time.Microsecond, maxWait: 9 * time.Millisecond, jobsPerRead: 12},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
