@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest/postgrestest"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/observe"
@@ -65,6 +66,8 @@ func newIdleDatabase(b *testing.B, backend string, add addRecords, n int) openPo
 		open = newIdleMongo
 	}
 	pod := open(b)
+	// A new store's first loops finish its backfill, which would otherwise read the added records once.
+	require.NoError(b, port.Of(pod(&traffic{})).(port.Setup).FinishBackfill(b.Context()))
 	if testing.Short() {
 		n /= 50
 	}
