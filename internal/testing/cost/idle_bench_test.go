@@ -66,13 +66,14 @@ func newIdleDatabase(b *testing.B, backend string, add addRecords, n int) openPo
 		open = newIdleMongo
 	}
 	pod := open(b)
-	// A new store's first loops finish its backfill, which would otherwise read the added records once.
-	require.NoError(b, port.Of(pod(&traffic{})).(port.Setup).FinishBackfill(b.Context()))
 	if testing.Short() {
 		n /= 50
 	}
 	if add != nil {
-		add(b, pod(&traffic{}), n)
+		s := pod(&traffic{})
+		add(b, s, n)
+		// A store's first loops would read the added records once, for its backfill.
+		require.NoError(b, port.Of(s).(port.Setup).FinishBackfill(b.Context()))
 	}
 	return pod
 }
