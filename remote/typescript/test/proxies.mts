@@ -15,8 +15,8 @@ async function listen(t: TestContext, server: net.Server): Promise<string> {
   return `http://127.0.0.1:${(server.address() as net.AddressInfo).port}`;
 }
 
-/** To pass a request on, to pass it on and cut the connection at its reply, or to answer instead of the server. */
-export type Fault = undefined | "lose the reply" | { status: number; type?: string; body?: string | Uint8Array };
+/** To pass a request on, to pass it on and cut the connection at its reply, to hold it for ever, or to answer it. */
+export type Fault = undefined | "lose the reply" | "hold" | { status: number; type?: string; body?: string | Uint8Array };
 
 /** A proxy for HTTP/1.1. `choose` gets the name of each call, and how many of them there have been with this one. */
 export async function startHttpProxy(t: TestContext, target: string, choose: (method: string, count: number) => Fault) {
@@ -27,6 +27,7 @@ export async function startHttpProxy(t: TestContext, target: string, choose: (me
     const count = (counts.get(method) ?? 0) + 1;
     counts.set(method, count);
     const fault = choose(method, count);
+    if (fault === "hold") return;
     if (typeof fault === "object") {
       response.writeHead(fault.status, { "content-type": fault.type ?? "text/html" }).end(fault.body);
       return;
