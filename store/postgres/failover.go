@@ -2,14 +2,12 @@ package postgres
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign/internal/backend/pgconfig"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 const (
@@ -53,72 +51,6 @@ func (s *Store) leaveServer() bool {
 	}
 	s.shared.listener.Reconnect()
 	return true
-}
-
-// acquirePrimary takes a connection of source, to a server that takes writes if it finds one. Reads need that, too:
-// a worker that polls a former primary never finds the work on the new one.
-func (s *Store) acquirePrimary(ctx context.Context, source func(context.Context) (*pgxpool.Conn, error)) (*pgxpool.Conn, error) {
-	conn, err := source(ctx)
-	switch {
-	case err != nil:
-		return nil, err
-	case !pgconfig.IsReadOnly(conn.Conn().PgConn()):
-		s.needsPrimary.Store(true)
-	case s.needsPrimary.Load() && s.isStillReadOnly(ctx, conn.Conn()) && s.leaveServer():
-		s.release(conn)
-		return source(ctx)
-	}
-	return conn, nil
-}
-
-// acquireAnswering takes a connection. If a silent server makes that time out, later calls avoid it.
-func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
-	f := &s.shared.failover
-	if f.isDetouring.Load() {
-		if s.pool.Stat().ConstructingConns() > 0 {
-			detour, err := s.shared.detour.Open()
-			if err != nil {
-				return nil, err
-			}
-			return s.acquireOrReserve(ctx, detour)
-		}
-		f.isDetouring.Store(false)
-	}
-	started := time.Now()
-	conn, err := s.acquireOrReserve(ctx, s.pool)
-	if !errors.Is(err, context.DeadlineExceeded) || time.Since(started) < pgconfig.NextHostTimeout/4 {
-		return conn, err
-	}
-	stat := s.pool.Stat()
-	if stat.IdleConns() > 0 { // a ping has hung, and so would those of the other idle connections
-		s.leaveServer()
-	}
-	if f.canDetour && stat.ConstructingConns() > 0 {
-		f.isDetouring.Store(true)
-	}
-	return nil, err
-}
-
-// watchServer breaks conn if new connections lead to another primary than its server. It looks once in
-// each period, until stop is called. No timeout could end these waits: a user's statement may take
-// hours, and a frozen server still answers TCP keep-alives.
-func (s *Store) watchServer(conn *pgx.Conn, period time.Duration, server func() serverID) (stop func() (wasBroken bool)) {
-	socket := conn.PgConn().Conn()
-	return repeatUntil(period, func(ctx context.Context) bool {
-		if !s.isReplaced(ctx, server()) {
-			return false
-		}
-		s.leaveServer()
-		_ = socket.Close()
-		return true
-	}).stop
-}
-
-// watchLastServer is watchServer for a connection that has not named its server. If the server has
-// restarted unnoticed, a slow request loses its connection once.
-func (s *Store) watchLastServer(conn *pgx.Conn) (stop func() bool) {
-	server := serverID(s.shared.failover.lastServer.Load())
-	return s.watchServer(conn, watchPeriod, func() serverID { return server })
 }
 
 func (s *Store) isReplaced(ctx context.Context, server serverID) bool {

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/jackc/pgx/v5"
 )
@@ -81,46 +80,6 @@ func setTCPTimeout(parameter string) string {
 	return "CASE WHEN pg_catalog.version() LIKE '%linux%' THEN pg_catalog.set_config('tcp_user_timeout', " + parameter + "::text, true) END"
 }
 
-// begin returns the statements that begin the transaction. Its settings are one statement, because each costs the
-// server more than all these calls. They bound the waits for locks, and the idle time: see idle.go.
-func (g *guesser) begin(lockWait time.Duration) []*pgsql.Statement {
-	limit, obeysServer := g.needs.chooseLimit()
-	g.idle.limit = limit
-	settings := &pgsql.Statement{Args: []any{formatTimeout(lockWait), formatTimeout(limit)}}
-	switch {
-	case g.needs.isContended:
-		settings.Text = setContendedSettings
-	case !obeysServer:
-		settings.Text = setSlowSettings
-	default:
-		settings.Text = setUsualSettings
-		settings.Types = []driver.Type{driver.Text}
-		settings.OnRow = func(row []any) { g.idle.limit = parseTimeout(row[0]) }
-	}
-	return []*pgsql.Statement{{Text: beginReadCommitted}, settings}
-}
-
-var (
-	ownSettings = pgsql.PlannerSettings[pgsql.AllSettings].Set + ", pg_catalog.set_config('lock_timeout', $1::text, true)"
-
-	setUsualSettings = "SELECT " + shortenIdleLimit("$2") + ", " + ownSettings
-	setSlowSettings  = "SELECT " + setIdleLimit("$2") + ", " + ownSettings
-
-	// A server that can't get a large reply out to a frozen process is not idle, so TCP gets the same limit. On other systems than Linux,
-	// the server would log each time that it can't set that.
-	setContendedSettings = setSlowSettings + ", " + setTCPTimeout("$2")
-)
-
-// LimitIdleTime implements [contended.Tx].
-func (g *guesser) LimitIdleTime(limit time.Duration) {
-	g.needs.isContended = true
-	g.needs.contendedLimit = limit
-	g.ExpectRivals()
-}
-
-// ExpectSlowWork implements [contended.Tx].
-func (g *guesser) ExpectSlowWork() { g.needs.isSlow = true }
-
 // slowestUplink is 1 Mbit/s, in bytes.
 const slowestUplink = 125_000
 
@@ -163,9 +122,6 @@ func (run *bodyRun) leasedIdleLimit() time.Duration {
 	limit, _ := idleNeeds{leasedUntil: run.leasedUntil}.chooseLimit()
 	return limit
 }
-
-// formatTimeout returns a timeout as the parameter of a setting.
-func formatTimeout(d time.Duration) string { return strconv.FormatInt(lockMilliseconds(d), 10) }
 
 var timeoutUnits = map[string]time.Duration{
 	"ms": time.Millisecond, "s": time.Second, "min": time.Minute, "h": time.Hour, "d": 24 * time.Hour,

@@ -14,9 +14,6 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// beginReadCommitted begins the transactions that run no code of users.
-const beginReadCommitted = "BEGIN ISOLATION LEVEL READ COMMITTED"
-
 func checkIsolation(level pgx.TxIsoLevel) error {
 	switch level {
 	case "", pgx.ReadUncommitted, pgx.ReadCommitted, pgx.RepeatableRead, pgx.Serializable:
@@ -25,59 +22,11 @@ func checkIsolation(level pgx.TxIsoLevel) error {
 	return &countersign.MalformedError{Field: "isolation", Reason: "is none of pgx's isolation levels"}
 }
 
-// bodyLevel returns the level of a body's transaction, or "" for the session's default.
-func (s *Store) bodyLevel(ctx context.Context, conn *pgx.Conn) (pgx.TxIsoLevel, error) {
-	switch s.options.Isolation {
-	case pgx.Serializable:
-		return pgx.Serializable, nil
-	case pgx.RepeatableRead: // the only level that can be both above and below the default
-		ctx, cancel := s.bounded(ctx)
-		defer cancel()
-		var level string
-		err := conn.QueryRow(ctx, "SHOW default_transaction_isolation").Scan(&level)
-		if err != nil || level == string(pgx.Serializable) {
-			return "", err
-		}
-		return pgx.RepeatableRead, nil
-	}
-	return "", nil
-}
-
 // The engine expects to see all that was committed before it got its locks. Above READ COMMITTED, a user's
 // transaction reads an older snapshot. The server closes most of that gap: it refuses to lock or
 // change a row that has changed since, and to insert a key that exists. What remains is a decision that
 // rests on an absent row, which may have been written and pruned since. So such a request also reads
 // on a second connection.
-
-// A snapshot is what the requests in a user's transaction know about it.
-type snapshot struct {
-	sessionState
-	began   time.Time              // zero in a caller's transaction
-	askedAt time.Time              // when a body has last asked for the sessionState, or earlier
-	changes map[*driver.Table]bool // the tables that requests have written to; true if they have deleted there
-	shown   map[*driver.Table]bool // the tables of which the user has seen the snapshot
-}
-
-// noteChange does nothing in the library's own transactions, whose snapshot is nil.
-func (s *snapshot) noteChange(table *driver.Table, deletes bool) {
-	if s == nil {
-		return
-	}
-	if s.changes == nil {
-		s.changes = map[*driver.Table]bool{}
-	}
-	s.changes[table] = s.changes[table] || deletes
-}
-
-// noteShown counts reads without look-ups, too: the engine sends one in place of a read that its cache has saved.
-func (s *snapshot) noteShown(reads []*driver.Read) {
-	if s.shown == nil {
-		s.shown = map[*driver.Table]bool{}
-	}
-	for _, r := range reads {
-		s.shown[r.Table] = true
-	}
-}
 
 // isPinned reports whether a read must stay in the transaction, to agree with what that has written or read.
 func (s *snapshot) isPinned(r *driver.Read) bool {
@@ -111,29 +60,6 @@ func (t *transaction) readBeside(ctx context.Context, limit time.Duration, reads
 		return errOtherServer
 	}
 	return err
-}
-
-// readUnlocked carries out reads that lock nothing. A body's request reads only beside the transaction if
-// it can. At SERIALIZABLE, a read inside would lock a page of our index, and then handlers of
-// unrelated messages would abort each other.
-func (t *transaction) readUnlocked(ctx context.Context, reads []*driver.Read) error {
-	s := t.snapshot
-	if s != nil && t.body != nil && !t.locked && t.store.expectsSnapshot.Load() && !slices.ContainsFunc(reads, s.isPinned) {
-		if err := t.run(ctx); err != nil { // the reservation comes first
-			return err
-		}
-		isYoung := time.Since(s.began) < besideTimeout
-		if s.hasSnapshot && t.readBeside(ctx, besideTimeout, reads) == nil {
-			return nil
-		}
-		if isYoung {
-			return t.run(ctx, t.store.texts.Find(reads...))
-		}
-	}
-	if err := t.run(ctx, t.store.texts.Find(reads...)); err != nil {
-		return err
-	}
-	return t.checkSnapshot(ctx, reads)
 }
 
 // checkSnapshot fails the transaction if the request rests on an absent row, and its look-ups by key

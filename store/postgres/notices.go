@@ -4,10 +4,8 @@ import (
 	"context"
 	"encoding/hex"
 	"hash/fnv"
-	"slices"
 	"time"
 
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
@@ -33,28 +31,6 @@ func notices(schema string, told []string) []*pgsql.Statement {
 		all[i] = &pgsql.Statement{Text: "SELECT pg_catalog.pg_notify($1::text, $2::text)", Args: []any{channel(schema), text}}
 	}
 	return all
-}
-
-// noticeLock is the advisory lock of the one transaction of a caller's that may have notices. The server's lock for such commits is
-// shared by all schemas, and so is this one. Step 17 of the schema uses the next number for the inserts into new_jobs.
-const noticeLock = 0x636f756e74657230 // "counter0"
-
-// queueNotices adds a request's notices to a caller's transaction, whose COMMIT is not ours to add something to. The server carries out
-// the commits of such transactions one after another, each with its own wait for the disk. So only the transaction that gets
-// noticeLock has notices, and the others leave theirs to [Tx.Committed]. If nobody calls that, their work is found by the next poll.
-func (t *Tx) queueNotices(x *transaction) {
-	for _, text := range x.told {
-		x.queued = append(x.queued, &pgsql.Statement{
-			Text:  "SELECT CASE WHEN pg_catalog.pg_try_advisory_xact_lock($1::bigint) THEN pg_catalog.pg_notify($2::text, $3::text)::text END",
-			Args:  []any{int64(noticeLock), channel(t.store.options.Schema), text},
-			Types: []driver.Type{driver.Text},
-			OnRow: func(row []any) {
-				if row[0] == nil && !slices.Contains(t.told, text) {
-					t.told = append(t.told, text)
-				}
-			},
-		})
-	}
 }
 
 // tell tells other processes. That is not a part of any transaction: the server carries out the commits of transactions with notices

@@ -49,38 +49,6 @@ func (t *transaction) run(ctx context.Context, statements ...*pgsql.Statement) e
 	return t.failed
 }
 
-// askTime returns the statement that sets now to the server's time.
-func (s *Store) askTime(now *time.Time) *pgsql.Statement {
-	sent := time.Now()
-	return &pgsql.Statement{
-		Text:  "SELECT (pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) * 1000000)::bigint",
-		Types: []driver.Type{driver.Integer},
-		OnRow: func(row []any) { *now = s.time.Learn(time.UnixMicro(row[0].(int64)), sent) },
-	}
-}
-
-// Now implements [driver.Reader]. It returns the time of the last lock.
-func (t *transaction) Now(ctx context.Context) (time.Time, error) {
-	if t.store.options.Clock != nil {
-		return t.store.options.Clock.Now(), nil
-	}
-	if t.now.IsZero() || t.estimatesTime {
-		var known bool
-		if t.now, known = t.store.time.Now(); !known {
-			err := t.askTime(ctx)
-			return t.now, err
-		}
-	}
-	return t.now, nil
-}
-
-func (t *transaction) askTime(ctx context.Context) error {
-	if t.isBesideOpenRows() {
-		return t.askBeside(ctx, t.store.askTime(&t.now))
-	}
-	return t.run(ctx, t.store.askTime(&t.now))
-}
-
 // Read implements [driver.Reader]. Rows are locked first. Then one statement reads the rest:
 // at READ COMMITTED its snapshot is taken after the locks. For higher levels see isolation.go.
 func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
@@ -128,6 +96,29 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 		t.missed = t.missed || !r.Skip && r.Found.Len() < r.LookUps.Len()
 	}
 	return t.checkSnapshot(ctx, rest)
+}
+
+// readUnlocked carries out reads that lock nothing. A body's request reads only beside the transaction if
+// it can. At SERIALIZABLE, a read inside would lock a page of our index, and then handlers of
+// unrelated messages would abort each other.
+func (t *transaction) readUnlocked(ctx context.Context, reads []*driver.Read) error {
+	s := t.snapshot
+	if s != nil && t.body != nil && !t.locked && t.store.expectsSnapshot.Load() && !slices.ContainsFunc(reads, s.isPinned) {
+		if err := t.run(ctx); err != nil { // the reservation comes first
+			return err
+		}
+		isYoung := time.Since(s.began) < besideTimeout
+		if s.hasSnapshot && t.readBeside(ctx, besideTimeout, reads) == nil {
+			return nil
+		}
+		if isYoung {
+			return t.run(ctx, t.store.texts.Find(reads...))
+		}
+	}
+	if err := t.run(ctx, t.store.texts.Find(reads...)); err != nil {
+		return err
+	}
+	return t.checkSnapshot(ctx, reads)
 }
 
 // sortLookUps puts the look-ups of a lock in order, so that two transactions that lock the
@@ -181,13 +172,6 @@ func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ..
 	return int(deletion.Number()), nil
 }
 
-// Notify implements [driver.Tx].
-func (t *transaction) Notify(text string) {
-	if !t.store.options.PollOnly && !slices.Contains(t.told, text) {
-		t.told = append(t.told, text)
-	}
-}
-
 // Reserve implements [driver.Tx]. It takes an advisory lock, whose number is a hash of the
 // name. Two names with one number would only wait for each other.
 func (t *transaction) Reserve(_ context.Context, name string) error {
@@ -206,4 +190,43 @@ func (t *transaction) Reserve(_ context.Context, name string) error {
 func (s *Store) lockNumberOf(name string) int64 {
 	sum := sha256.Sum256([]byte(s.options.Schema + "\x00" + name))
 	return int64(binary.BigEndian.Uint64(sum[:])) //nolint:gosec // any bits will do
+}
+
+// Notify implements [driver.Tx].
+func (t *transaction) Notify(text string) {
+	if !t.store.options.PollOnly && !slices.Contains(t.told, text) {
+		t.told = append(t.told, text)
+	}
+}
+
+// Now implements [driver.Reader]. It returns the time of the last lock.
+func (t *transaction) Now(ctx context.Context) (time.Time, error) {
+	if t.store.options.Clock != nil {
+		return t.store.options.Clock.Now(), nil
+	}
+	if t.now.IsZero() || t.estimatesTime {
+		var known bool
+		if t.now, known = t.store.time.Now(); !known {
+			err := t.askTime(ctx)
+			return t.now, err
+		}
+	}
+	return t.now, nil
+}
+
+func (t *transaction) askTime(ctx context.Context) error {
+	if t.isBesideOpenRows() {
+		return t.askBeside(ctx, t.store.askTime(&t.now))
+	}
+	return t.run(ctx, t.store.askTime(&t.now))
+}
+
+// askTime returns the statement that sets now to the server's time.
+func (s *Store) askTime(now *time.Time) *pgsql.Statement {
+	sent := time.Now()
+	return &pgsql.Statement{
+		Text:  "SELECT (pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) * 1000000)::bigint",
+		Types: []driver.Type{driver.Integer},
+		OnRow: func(row []any) { *now = s.time.Learn(time.UnixMicro(row[0].(int64)), sent) },
+	}
 }

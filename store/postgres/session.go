@@ -6,8 +6,10 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/countersign/countersign/store"
@@ -25,13 +27,6 @@ type session interface {
 // batcher is what pgx's connections, pools and transactions have in common.
 type batcher interface {
 	SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults
-}
-
-// pgxSession sends its statements together, in one round trip.
-type pgxSession struct{ b batcher }
-
-func (s pgxSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
-	return explainBusy(s.b, ownSession(s).run(ctx, pgsql.WithSettings(statements, pgsql.PlanningOfAll(statements))...))
 }
 
 // ownSession is a [pgxSession] for a transaction that runs no statement of a user, and has changed the planner's settings to its end.
@@ -120,6 +115,40 @@ func decode(v *any, t driver.Type, format int16, raw []byte) (err error) {
 	return err
 }
 
+// pgxSession sends its statements together, in one round trip.
+type pgxSession struct{ b batcher }
+
+func (s pgxSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
+	return explainBusy(s.b, ownSession(s).run(ctx, pgsql.WithSettings(statements, pgsql.PlanningOfAll(statements))...))
+}
+
+// A bufferedSession holds back the statements whose results nobody needs yet, and sends them with the next ones. At first these
+// are BEGIN and what follows it, and later the writes of requests. That saves their round trips.
+type bufferedSession struct {
+	session
+	conn      *pgx.Conn
+	pending   []*pgsql.Statement // must reach the server, in this order, before any other statement on conn
+	hasSent   bool               // BEGIN was sent, so an idle connection means that the body has ended the transaction
+	hasWrites bool               // a request has written, so there is something to commit even if nothing was sent
+
+	// isEager is set if the body's statements can't be seen. Then writes are held back only beside open rows.
+	isEager bool
+}
+
+func (s *bufferedSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
+	pending := s.pending
+	s.pending = nil
+	s.hasSent = true
+	return s.session.run(ctx, append(pending, statements...)...)
+}
+
+// hold keeps a statement for the next run. Writes that follow each other become one statement.
+func (s *bufferedSession) hold(texts *pgsql.Texts, st *pgsql.Statement) {
+	if last := len(s.pending) - 1; last < 0 || !texts.Merge(s.pending[last], st) {
+		s.pending = append(s.pending, st)
+	}
+}
+
 // boundSession gives each run only so much time.
 type boundSession struct {
 	session
@@ -159,29 +188,120 @@ func (s boundSession) runInTime(ctx context.Context, statements []*pgsql.Stateme
 	return err
 }
 
-// A bufferedSession holds back the statements whose results nobody needs yet, and sends them with the next ones. At first these
-// are BEGIN and what follows it, and later the writes of requests. That saves their round trips.
-type bufferedSession struct {
-	session
-	conn      *pgx.Conn
-	pending   []*pgsql.Statement // must reach the server, in this order, before any other statement on conn
-	hasSent   bool               // BEGIN was sent, so an idle connection means that the body has ended the transaction
-	hasWrites bool               // a request has written, so there is something to commit even if nothing was sent
+// answerTimeout is how long the server may take to carry out what a transaction
+// writes. Then the connection is given up, and the outcome is unknown. A variable
+// for the tests.
+var answerTimeout = 30 * time.Second
 
-	// isEager is set if the body's statements can't be seen. Then writes are held back only beside open rows.
-	isEager bool
+// answerLimit returns how long a round trip can take, including a wait for a lock.
+func (s *Store) answerLimit() time.Duration {
+	return answerTimeout + min(s.options.BusyTimeout, math.MaxInt64-answerTimeout)
 }
 
-func (s *bufferedSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
-	pending := s.pending
-	s.pending = nil
-	s.hasSent = true
-	return s.session.run(ctx, append(pending, statements...)...)
+// bounded returns a context that ends when the server has had the time to answer
+// that it may take, after a wait for a row. Without it a caller whose context has
+// no end would wait for ever for a server that is gone without a word.
+func (s *Store) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, s.answerLimit())
 }
 
-// hold keeps a statement for the next run. Writes that follow each other become one statement.
-func (s *bufferedSession) hold(texts *pgsql.Texts, st *pgsql.Statement) {
-	if last := len(s.pending) - 1; last < 0 || !texts.Merge(s.pending[last], st) {
-		s.pending = append(s.pending, st)
+// unlessStuck runs statements that can wait for a lock without a limit: one that stands alone, or one that is prepared
+// while somebody has locked its table. If they wait for a lock after the limit, they are cancelled, and stuck is true.
+func (s *Store) unlessStuck(conn *pgx.Conn, limit time.Duration, run func()) (stuck bool) {
+	watcher := repeatUntil(limit, func(running context.Context) bool {
+		if !s.waitsForLock(running, conn) {
+			return false
+		}
+		late, cancel := context.WithTimeout(context.Background(), answerTimeout)
+		defer cancel()
+		_ = conn.PgConn().CancelRequest(late)
+		return true
+	})
+	run()
+	return watcher.stop() // or it would cancel the connection's next statement
+}
+
+// watchServer breaks conn if new connections lead to another primary than its server. It looks once in
+// each period, until stop is called. No timeout could end these waits: a user's statement may take
+// hours, and a frozen server still answers TCP keep-alives.
+func (s *Store) watchServer(conn *pgx.Conn, period time.Duration, server func() serverID) (stop func() (wasBroken bool)) {
+	socket := conn.PgConn().Conn()
+	return repeatUntil(period, func(ctx context.Context) bool {
+		if !s.isReplaced(ctx, server()) {
+			return false
+		}
+		s.leaveServer()
+		_ = socket.Close()
+		return true
+	}).stop
+}
+
+// watchLastServer is watchServer for a connection that has not named its server. If the server has
+// restarted unnoticed, a slow request loses its connection once.
+func (s *Store) watchLastServer(conn *pgx.Conn) (stop func() bool) {
+	server := serverID(s.shared.failover.lastServer.Load())
+	return s.watchServer(conn, watchPeriod, func() serverID { return server })
+}
+
+// A repeater watches a statement or a transaction from the background. Nearly all are stopped before their first period is over, so
+// until then it is only a timer.
+type repeater struct {
+	timer *time.Timer
+
+	mu        sync.Mutex
+	isStopped bool
+	cancel    context.CancelFunc // nil until the first period is over
+	running   sync.WaitGroup
+	isDone    bool // is set before running ends
+}
+
+// repeatUntil calls isDone after each period, until it returns true or the repeater is stopped.
+func repeatUntil(period time.Duration, isDone func(context.Context) bool) *repeater {
+	r := &repeater{}
+	r.timer = time.AfterFunc(period, func() {
+		ctx, cancel := context.WithCancel(context.Background())
+		defer cancel()
+		if !r.begin(cancel) {
+			return
+		}
+		defer r.running.Done()
+		for ctx.Err() == nil {
+			if r.isDone = isDone(ctx); r.isDone {
+				return
+			}
+			select {
+			case <-ctx.Done():
+			case <-time.After(period):
+			}
+		}
+	})
+	return r
+}
+
+// begin reports false if the repeater was stopped.
+func (r *repeater) begin(cancel context.CancelFunc) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.isStopped {
+		return false
 	}
+	r.cancel = cancel
+	r.running.Add(1)
+	return true
+}
+
+// stop ends the context of a call that is under way, and waits for it. It reports whether a call has returned true. It can be
+// called again.
+func (r *repeater) stop() (isDone bool) {
+	r.timer.Stop()
+	r.mu.Lock()
+	r.isStopped = true
+	cancel := r.cancel
+	r.mu.Unlock()
+	if cancel == nil {
+		return false
+	}
+	cancel()
+	r.running.Wait()
+	return r.isDone
 }

@@ -4,8 +4,8 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/internal/deferred"
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/jackc/pgx/v5"
 )
@@ -72,54 +73,6 @@ var (
 	_ once.Tx       = (*Tx)(nil)
 )
 
-// Record records a job in this transaction, so that a worker runs it only if the transaction commits. trigger is the job kind,
-// and payload is encoded as JSON. Recording the same trigger and id again changes nothing, even after that job has ended. If
-// the payload differs, the error is an [*github.com/countersign/countersign/occurrence.IDConflictError].
-//
-// The job is in the default queue. For a typed payload, a delay or another queue, pass this transaction to
-// [github.com/countersign/countersign/occurrence.Job.Record] instead.
-func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
-	return t.Tx.Record(ctx, trigger, id, payload)
-}
-
-// Tx lets requests join a transaction that you have begun on the store's database. They
-// commit together with your own statements, or not at all. After your Commit has returned
-// nil, call [Tx.Committed]. Until then, AckSafe of the results is false. [Store.InTx] does
-// all this for you. If tx is nil or the store is closed, the first request gets the error.
-func (s *Store) Tx(tx pgx.Tx) *Tx {
-	t := s.join(isNil(tx))
-	if t.broken == nil {
-		t.PGX, t.s, t.conn = tx, pgxSession{tx}, tx.Conn()
-	}
-	return t
-}
-
-// TxSQL is [Store.Tx] for users of database/sql, with any driver. Each statement is a round trip there.
-func (s *Store) TxSQL(tx *sql.Tx) *Tx {
-	t := s.join(tx == nil)
-	if t.broken == nil {
-		t.s = &callersSession{sqlSession: sqlSession{tx: tx, witness: &pgxWitness{}}}
-	}
-	return t
-}
-
-// isNil also sees a nil pointer of one of pgx's types.
-func isNil(tx pgx.Tx) bool {
-	v := reflect.ValueOf(tx)
-	return tx == nil || (v.Kind() == reflect.Pointer && v.IsNil())
-}
-
-func (s *Store) join(none bool) *Tx {
-	t := s.newTx(countersign.CallersSettlement())
-	switch {
-	case s == nil || s.texts == nil || s.calls.Closed():
-		t.broken = store.ErrClosed
-	case none:
-		t.broken = &countersign.MalformedError{Field: "transaction", Reason: "is nil"}
-	}
-	return t
-}
-
 func (s *Store) newTx(settled *countersign.Settlement) *Tx {
 	t := &Tx{txState: &txState{store: s}}
 	var of engine.Store
@@ -130,86 +83,14 @@ func (s *Store) newTx(settled *countersign.Settlement) *Tx {
 	return t
 }
 
-// Committed tells the library that your Commit has returned nil. Call it only then. From now
-// on AckSafe of the results is true, and the Tx can't be used any more. It also wakes the workers
-// of other processes, which may otherwise find your jobs only at their next poll.
+// Record records a job in this transaction, so that a worker runs it only if the transaction commits. trigger is the job kind,
+// and payload is encoded as JSON. Recording the same trigger and id again changes nothing, even after that job has ended. If
+// the payload differs, the error is an [*github.com/countersign/countersign/occurrence.IDConflictError].
 //
-// With a synchronous standby, Commit also returns nil if its wait for the standby was cancelled. So
-// Committed waits for the standby, for about [Options.BusyTimeout] at most. Without its confirmation
-// the outcome is unknown, and AckSafe stays false. Inside [Store.InTx], Committed does nothing.
-func (t *Tx) Committed() {
-	if t.txState == nil || t.body != nil {
-		return
-	}
-	t.end()
-	t.tellOthers()
-	if t.committed != nil && !t.wasEnded && t.isCommitted() && t.store.confirmBeside(t.snapshot.sessionState) == nil {
-		t.committed()
-	}
-}
-
-// tellOthers sends the notices that a caller's transaction has left out.
-func (t *Tx) tellOthers() {
-	t.mu.Lock()
-	told := t.told
-	t.told = nil
-	t.mu.Unlock()
-	if len(told) > 0 { // the store can be nil
-		t.store.tell(told)
-	}
-}
-
-// neededWAL returns what makes a body's commit confirm the results of its requests.
-func (t *Tx) neededWAL() walWrite {
-	switch {
-	case len(t.snapshot.changes) > 0:
-		return completeWAL
-	case t.isUsed:
-		return writeWAL // a transaction id is no proof of WAL: a temporary table takes one, too
-	}
-	return noWAL
-}
-
-var callersState = newStateQuery(", (pg_catalog.date_part('epoch', pg_catalog.now()) * 1000000)::bigint", driver.Integer)
-
-// askCallersState returns the statement that fills in the state of a caller's transaction. It notices if
-// that is no longer the transaction of the earlier requests.
-func (t *Tx) askCallersState() *pgsql.Statement {
-	before := t.snapshot.transaction
-	return t.store.ask(callersState, func(row []any) {
-		t.snapshot.sessionState = t.store.noteState(row)
-		t.snapshot.transaction = row[stateColumns].(int64)
-		t.wasEnded = before != 0 && before != t.snapshot.transaction
-	})
-}
-
-// queueWAL makes the commit of a caller's transaction wait for the standby, also if it only finds duplicates.
-func (t *Tx) queueWAL(x *transaction) {
-	if t.snapshot.hasStandby && !t.hasWAL {
-		x.queued = append(x.queued, &pgsql.Statement{Text: string(writeWAL)})
-		t.hasWAL = true
-	}
-}
-
-// lock takes what a request needs to use the connection.
-func (t *Tx) lock() {
-	if t.driverLock != nil {
-		t.driverLock.Lock()
-	}
-	t.mu.Lock()
-}
-
-func (t *Tx) unlock() {
-	t.mu.Unlock()
-	if t.driverLock != nil {
-		t.driverLock.Unlock()
-	}
-}
-
-func (t *Tx) end() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.done = true
+// The job is in the default queue. For a typed payload, a delay or another queue, pass this transaction to
+// [github.com/countersign/countersign/occurrence.Job.Record] instead.
+func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
+	return t.Tx.Record(ctx, trigger, id, payload)
 }
 
 // joined is the [driver.Driver] of a transaction that is open already.
@@ -330,100 +211,33 @@ func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Conte
 	return nil
 }
 
-// withSavepoint carries out a request in a transaction of the caller's. If the request
-// fails, the transaction can go on.
-func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(context.Context, driver.Tx) error) error {
-	started := time.Now()
-	savepoint := &pgsql.Statement{Text: "SAVEPOINT countersign_request"}
-	x.queued = []*pgsql.Statement{savepoint, t.askCallersState()}
-	err := body(ctx, x)
-	switch {
-	case x.failed != nil:
-		return t.undoFrom(ctx, savepoint, x.failed, started)
-	case !x.sent && (err != nil || !x.wrote):
-		return err
-	case err != nil:
-		x.queued = nil
-		if x.wrote { // a read may have taken the writes along
-			x.queued = []*pgsql.Statement{{Text: "ROLLBACK TO SAVEPOINT countersign_request"}}
-		}
-	default:
-		t.queueNotices(x)
+// offer returns the transaction as a request gets it.
+func (run *bodyRun) offer(x *transaction) driver.Tx {
+	if run.rerun.IsPossible() {
+		return x
 	}
-	// From here on the end of the caller's context must not break the transaction, which is
-	// the caller's.
-	late, cancel := patient(ctx)
-	defer cancel()
-	if !x.sent && x.run(late) != nil { // the state must be known while the savepoint exists
-		return t.undoFrom(ctx, savepoint, x.failed, started)
-	}
-	if t.wasEnded {
-		_ = t.undo(ctx, errEndedByCaller, started)
-		return store.ErrTxDone
-	}
-	if !x.polls {
-		t.queueWAL(x)
-	}
-	if e := x.run(late, &pgsql.Statement{Text: "RELEASE SAVEPOINT countersign_request"}); e != nil {
-		return t.undo(ctx, e, started)
-	}
-	return err
+	return finalRequest{x}
 }
 
-// undoFrom is [Tx.undo] for a request whose savepoint may have been refused. Then nothing was done, and the caller can go on: by
-// closing its open rows, or by going back to a savepoint of its own if its transaction had failed before.
-func (t *Tx) undoFrom(ctx context.Context, savepoint *pgsql.Statement, err error, started time.Time) error {
-	isRefused := errors.Is(err, errBesideOpenRows) || (serverError(err) != nil && !isOutside(err))
-	if isRefused && !savepoint.Done {
-		return txError(ctx, err, started)
+// A finalRequest is one of a body that could not run again.
+type finalRequest struct{ *transaction }
+
+// CanDefer implements [deferred.Tx].
+func (finalRequest) CanDefer() bool { return false }
+
+// lock takes what a request needs to use the connection.
+func (t *Tx) lock() {
+	if t.driverLock != nil {
+		t.driverLock.Lock()
 	}
-	return t.undo(ctx, err, started)
+	t.mu.Lock()
 }
 
-// undo takes back what a request has done before it failed, and returns its error.
-func (t *Tx) undo(ctx context.Context, err error, started time.Time) error {
-	if isOutside(err) {
-		t.wasEnded = true
-		return store.ErrTxDone
+func (t *Tx) unlock() {
+	t.mu.Unlock()
+	if t.driverLock != nil {
+		t.driverLock.Unlock()
 	}
-	t.hasWAL = false // that statement may not have run
-	err = txError(ctx, err, started)
-	if errors.Is(err, store.ErrTxDone) {
-		t.done = true
-		return err
-	}
-	ctx, cancel := patient(ctx)
-	defer cancel()
-	for _, text := range []string{"ROLLBACK TO SAVEPOINT countersign_request", "RELEASE SAVEPOINT countersign_request"} {
-		// One after the other: a transaction that failed takes the first only.
-		if t.s.run(ctx, &pgsql.Statement{Text: text}) != nil {
-			t.broken = err
-			if _, ended := errors.AsType[*store.NotTakenError](err); ended {
-				// That context was this request's: the others' may go on.
-				t.broken = &store.UnavailableError{Reason: connectionLost, Err: errEndedWithin}
-			}
-			break
-		}
-	}
-	return err
-}
-
-// isOutside reports whether the server has refused a savepoint because no transaction is open.
-func isOutside(err error) bool {
-	e := serverError(err)
-	return e != nil && e.Code == noTransaction
-}
-
-var errEndedByCaller = errors.New("postgres: the caller has ended the transaction and begun another")
-
-var errEndedWithin = errors.New("postgres: the context of a request ended while the transaction carried it out")
-
-// txError says what became of a statement in a transaction that goes on.
-func txError(ctx context.Context, err error, started time.Time) error {
-	if err != nil && ctx.Err() != nil && !errors.Is(err, sql.ErrTxDone) && !errors.Is(err, pgx.ErrTxClosed) {
-		return &store.NotTakenError{Err: countersign.ContextError(ctx)}
-	}
-	return wrap(err, time.Since(started))
 }
 
 func (t *Tx) ready(ctx context.Context) error {
@@ -440,4 +254,182 @@ func (t *Tx) ready(ctx context.Context) error {
 		}
 	}
 	return store.CheckContext(ctx)
+}
+
+func (t *Tx) end() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.done = true
+}
+
+// abort marks the transaction of a body as one that can't go on.
+func (t *Tx) abort(ctx context.Context, err error, started time.Time) error {
+	t.body.failed = err
+	t.broken = txError(ctx, err, started)
+	return t.broken
+}
+
+// explain returns why a run of statements has failed, also if only a reservation has.
+func (run *bodyRun) explain(err error) error {
+	if run == nil {
+		return err
+	}
+	if run.isOutOfOrder && isLockTimeout(err) {
+		return errOutOfOrder
+	}
+	if err == nil && run.isMessageLocked {
+		return errMessageLocked
+	}
+	return err
+}
+
+// txError says what became of a statement in a transaction that goes on.
+func txError(ctx context.Context, err error, started time.Time) error {
+	if err != nil && ctx.Err() != nil && !errors.Is(err, sql.ErrTxDone) && !errors.Is(err, pgx.ErrTxClosed) {
+		return &store.NotTakenError{Err: countersign.ContextError(ctx)}
+	}
+	return wrap(err, time.Since(started))
+}
+
+// A snapshot is what the requests in a user's transaction know about it.
+type snapshot struct {
+	sessionState
+	began   time.Time              // zero in a caller's transaction
+	askedAt time.Time              // when a body has last asked for the sessionState, or earlier
+	changes map[*driver.Table]bool // the tables that requests have written to; true if they have deleted there
+	shown   map[*driver.Table]bool // the tables of which the user has seen the snapshot
+}
+
+// noteChange does nothing in the library's own transactions, whose snapshot is nil.
+func (s *snapshot) noteChange(table *driver.Table, deletes bool) {
+	if s == nil {
+		return
+	}
+	if s.changes == nil {
+		s.changes = map[*driver.Table]bool{}
+	}
+	s.changes[table] = s.changes[table] || deletes
+}
+
+// noteShown counts reads without look-ups, too: the engine sends one in place of a read that its cache has saved.
+func (s *snapshot) noteShown(reads []*driver.Read) {
+	if s.shown == nil {
+		s.shown = map[*driver.Table]bool{}
+	}
+	for _, r := range reads {
+		s.shown[r.Table] = true
+	}
+}
+
+var (
+	_ deferred.Tx       = (*transaction)(nil)
+	_ deferred.Comparer = (*transaction)(nil)
+)
+
+// CanDefer implements [deferred.Tx]. Above READ COMMITTED, the check would read an old snapshot.
+func (t *transaction) CanDefer() bool {
+	return t.canSkipRead() && !t.body.isRepeated && t.snapshot.server != 0 && !t.snapshot.hasSnapshot
+}
+
+// CanTry implements [deferred.Comparer]. A body's first request does not know its isolation level yet. Its snapshot
+// is new at any level, so it goes by the level of the store's last body.
+func (t *transaction) CanTry() bool {
+	if !t.canSkipRead() {
+		return false
+	}
+	if t.snapshot.server == 0 {
+		return t.body.opening != nil && !t.store.expectsSnapshot.Load()
+	}
+	return !t.snapshot.hasSnapshot
+}
+
+// canSkipRead reports whether a request of a body may insert without reading first. A clock of the user's can stand
+// still, and then can't number new rows. Where a read would fail, the request must get that error in every process.
+func (t *transaction) canSkipRead() bool {
+	buffer, holdsWrites := t.s.(*bufferedSession)
+	_, isOtherDriver := t.s.(*sqlConn) // it sends the insert at once, and still saves the read
+	if (!holdsWrites && !isOtherDriver) || t.snapshot == nil || t.store.options.Clock != nil {
+		return false
+	}
+	return isOtherDriver || !t.isBesideOpenRows() && buffer.conn.PgConn().TxStatus() != 'E'
+}
+
+// HasChanged implements [deferred.Tx].
+func (t *transaction) HasChanged(table *driver.Table) bool {
+	_, hasChanged := t.snapshot.changes[table]
+	return hasChanged
+}
+
+// Defer implements [deferred.Tx]. It notes no change: it may insert nothing, and then the commit must still wait for a standby.
+func (t *transaction) Defer(insert deferred.Insert) {
+	st := t.store.texts.DeferredInsert(insert)
+	if !slices.Contains(t.body.assumed, insert.Assumed) {
+		t.body.assumed = append(t.body.assumed, insert.Assumed)
+	}
+	if insert.Unless != nil {
+		st.OnRow = t.body.awaitVerdict(insert.Unless)
+	}
+	t.queued = append(t.queued, st)
+	t.wrote = true
+}
+
+// awaitVerdict returns the function for the row of a deferred insert. If that never comes, [bodyRun.endVerdicts] ends the wait.
+func (run *bodyRun) awaitVerdict(d *deferred.Duplicate) func(row []any) {
+	i := len(run.verdicts)
+	run.verdicts = append(run.verdicts, d)
+	return func(row []any) { run.endVerdict(i, row[0] == int64(0)) }
+}
+
+func (run *bodyRun) endVerdict(i int, wasThere bool) {
+	d := run.verdicts[i]
+	run.verdicts[i] = nil
+	if d != nil && d.Done != nil {
+		d.Done(wasThere)
+	}
+}
+
+func (run *bodyRun) endVerdicts() {
+	for i := range run.verdicts {
+		run.endVerdict(i, false)
+	}
+}
+
+// Try implements [deferred.Comparer]. Like Defer, it notes no change, unless the insert replaces a lock.
+func (t *transaction) Try(ctx context.Context, insert deferred.Insert) (isInserted bool, err error) {
+	st := t.store.texts.TriedInsert(insert)
+	st.OnRow = func([]any) { t.wrote, isInserted = true, true }
+	if insert.Lock == nil {
+		t.renewState(st)
+		err = t.run(ctx, st)
+		return isInserted, err
+	}
+	before, after := t.body.beforeLock(insert.Lock)
+	if err = t.run(ctx, append(append(before, st), after...)...); err != nil {
+		return false, err
+	}
+	t.body.isOutOfOrder = false
+	if isInserted {
+		t.body.afterLock(insert.Lock)
+		for _, w := range insert.Rows {
+			t.snapshot.noteChange(w.Table, false)
+		}
+	}
+	return isInserted, nil
+}
+
+// checkDeferred sends the deferred inserts that are about to be rolled back. The body has acted on what they assumed, so its error
+// or refusal counts only if that was right. Otherwise the run is broken, and is repeated. The caller holds t.mu, or the body has ended.
+func (t *Tx) checkDeferred(ctx context.Context) {
+	buffer, ok := t.s.(*bufferedSession)
+	if !ok || t.body.isRepeated || t.broken != nil || ctx.Err() != nil || !slices.ContainsFunc(buffer.pending, pgsql.HasDeferredInsert) {
+		return
+	}
+	if err := buffer.run(ctx); isConflict(err) {
+		_ = t.abort(ctx, err, time.Now())
+	}
+}
+
+func wasAssumedWrongly(err error) bool {
+	e := serverError(err)
+	return e != nil && strings.Contains(e.Message, pgsql.WrongAssumption)
 }

@@ -107,3 +107,147 @@ func conditionOf(t *driver.Table, x *driver.Index) (where []string) {
 	}
 	return where
 }
+
+// The server doesn't tell when it plans, so every statement that looks rows up is sent with the settings that its plan needs.
+// plans.go says why.
+//
+// The settings are local to the transaction. In a transaction that runs a user's statements, they are restored in the same round trip,
+// also before the commit, which can run the user's deferred triggers. The user's values wait in settings of our own meanwhile.
+// That takes five function calls for each setting, so the usual look-ups of a handler get only one.
+
+// A Planning is what a statement needs of the planner. Each includes those before it.
+type Planning uint8
+
+const (
+	AnyPlan       Planning = iota // it looks nothing up
+	NoSortsIfKept                 // no other index competes, so a plan goes wrong only if it is kept while its table grows
+	noSorts                       // it finds one row for each look-up
+	AllSettings
+)
+
+var sortsOff = setting{"enable_sort", "off"}
+
+// PlannerSettings has the settings of each planning.
+var PlannerSettings = [...]settingCalls{
+	NoSortsIfKept: callsFor(sortsOff),
+	noSorts:       callsFor(sortsOff),
+	AllSettings: callsFor(
+		sortsOff,
+		setting{"enable_incremental_sort", "off"}, // it would let in an index that only begins with the right order
+		setting{"enable_seqscan", "off"},          // a DELETE has no order
+		// The planner takes LIMIT $1 for a tenth of all rows. Such a plan looks so dear that the server would plan each call anew,
+		// compile the plan, or start workers for it. So does the sort that merges look-ups, since sorting is off.
+		setting{"plan_cache_mode", "force_generic_plan"},
+		setting{"jit", "off"},
+		setting{"max_parallel_workers_per_gather", "0"},
+	),
+}
+
+type setting struct{ name, value string }
+
+// set returns the call that changes the setting until the transaction ends.
+func (s setting) set() string {
+	return fmt.Sprintf("pg_catalog.set_config('%s', '%s', true)", s.name, s.value)
+}
+
+// settingCalls are lists of function calls, for a SELECT.
+type settingCalls struct{ Set, saveAndSet, Restore string }
+
+func callsFor(settings ...setting) settingCalls {
+	const copyValue = "pg_catalog.set_config('%s', pg_catalog.current_setting('%s'), true)"
+	var set, save, restore []string
+	for _, s := range settings {
+		saved := "countersign." + s.name
+		set = append(set, s.set())
+		save = append(save, fmt.Sprintf(copyValue, saved, s.name))
+		restore = append(restore, fmt.Sprintf(copyValue, s.name, saved))
+	}
+	return settingCalls{
+		Set:        strings.Join(set, ", "),
+		saveAndSet: strings.Join(slices.Concat(save, set), ", "),
+		Restore:    strings.Join(restore, ", "),
+	}
+}
+
+// A Carrier is a SELECT without a table. It can change the settings in further columns, which saves a statement.
+type Carrier struct {
+	Text               string
+	Setting, restoring [len(PlannerSettings)]string // by planning
+	SettingToEnd       [len(PlannerSettings)]string // like Setting, for a transaction that need not restore them
+}
+
+// NewCarrier prepares the forms of a text for each planning.
+func NewCarrier(text string) *Carrier {
+	c := &Carrier{Text: text}
+	c.Setting[AnyPlan], c.SettingToEnd[AnyPlan], c.restoring[AnyPlan] = text, text, text
+	for p := NoSortsIfKept; p <= AllSettings; p++ {
+		c.Setting[p] = text + ", " + PlannerSettings[p].saveAndSet
+		c.SettingToEnd[p] = text + ", " + PlannerSettings[p].Set
+		c.restoring[p] = text + ", " + PlannerSettings[p].Restore
+	}
+	return c
+}
+
+// restoringPart continues a union of reads with a part that finds nothing, and restores the settings. By the time it runs, the
+// statement has its plan.
+func restoringPart(types []driver.Type, p Planning) string {
+	nulls := make([]string, len(types))
+	for i, t := range types {
+		nulls[i] = "NULL::" + typeNames[t]
+	}
+	return "\nUNION ALL (SELECT " + strings.Join(nulls, ", ") + " WHERE pg_catalog.num_nulls(" + PlannerSettings[p].Restore + ") > 0)"
+}
+
+func looksUp(s *Statement) bool { return s.Planning != AnyPlan }
+
+func isCarrier(s *Statement) bool { return s.Carrier != nil }
+
+func setsSavepoint(s *Statement) bool { return strings.HasPrefix(s.Text, "SAVEPOINT ") }
+
+// PlanningOfAll returns what the statements of a round trip need together.
+func PlanningOfAll(statements []*Statement) (p Planning) {
+	for _, s := range statements {
+		p = max(p, s.Planning)
+	}
+	return p
+}
+
+// HasChangedSettings reports whether the statement that [WithSettings] has added for p was carried out.
+func HasChangedSettings(statements []*Statement, p Planning) bool {
+	return p != AnyPlan && slices.ContainsFunc(statements, func(s *Statement) bool {
+		return s.Done && strings.HasSuffix(s.Text, PlannerSettings[p].saveAndSet)
+	})
+}
+
+// WithSettings returns the statements of a round trip in a user's transaction, with the settings of p around those that look
+// rows up. It can change their texts.
+func WithSettings(statements []*Statement, p Planning) []*Statement {
+	first := slices.IndexFunc(statements, looksUp)
+	if first < 0 {
+		return statements
+	}
+	if i := slices.IndexFunc(statements, setsSavepoint); i >= 0 { // a rollback to it must bring the user's values back
+		return slices.Concat(WithSettings(statements[:i], p), statements[i:i+1], WithSettings(statements[i+1:], p))
+	}
+	end := len(statements)
+	for !looksUp(statements[end-1]) {
+		end--
+	}
+	all := make([]*Statement, 0, len(statements)+2)
+	all = append(all, statements[:first]...)
+	if i := slices.IndexFunc(all, isCarrier); i >= 0 {
+		all[i].Text = all[i].Carrier.Setting[p]
+	} else {
+		all = append(all, &Statement{Text: "SELECT " + PlannerSettings[p].saveAndSet})
+	}
+	all = append(all, statements[first:end]...)
+	after := statements[end:]
+	if i := slices.IndexFunc(after, isCarrier); i >= 0 {
+		after[i].Text = after[i].Carrier.restoring[p]
+	} else if last := statements[end-1]; last.restoring != "" && PlannerSettings[last.Planning] == PlannerSettings[p] {
+		last.Text = last.restoring
+	} else {
+		all = append(all, &Statement{Text: "SELECT " + PlannerSettings[p].Restore})
+	}
+	return append(all, after...)
+}

@@ -1,9 +1,17 @@
 package pgsql
 
 import (
+	"cmp"
+	"fmt"
+	"math/bits"
 	"slices"
+	"strconv"
+	"strings"
+	"time"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/internal/contended"
+	"github.com/countersign/countersign/store/internal/deferred"
 )
 
 // A Statement is a text with its arguments, and what comes of it.
@@ -46,4 +54,377 @@ func (s *Statement) Keep() {
 func (s *Statement) Number() int64 {
 	n, _ := s.Row[0].(int64)
 	return n
+}
+
+// Find returns the statement that fills in what the reads find.
+func (t *Texts) Find(reads ...*driver.Read) *Statement {
+	shapes := make([]shape, 0, MaxShapes) // stays on the stack
+	args := make([]any, 0, 2*len(reads))
+	for i, r := range reads {
+		r.Found = driver.Rows{Width: len(r.Shown())}
+		shapes = append(shapes, shapeOf(r.Query, r.LookUps))
+		shapes[i].top = r.Limit == 1
+		args = lists(args, r.Table, r.Order()[:r.Equal+r.After], r.LookUps, shapes[i])
+		shapes[i].bounded = IsBounded(r)
+		if shapes[i].bounded {
+			args = lists(args, r.Table, r.Order()[r.Equal:r.Equal+1], boundsOf(r), shapes[i])
+		}
+		if !r.Single() && !shapes[i].top {
+			if r.Limit > 0 {
+				args = append(args, int64(r.Limit))
+			} else {
+				args = append(args, nil) // no limit
+			}
+		}
+	}
+	made := t.reads(shapes)
+	return &Statement{Text: made.sql, Args: args, Types: made.types, Planning: made.planning, restoring: made.restoring, OnRow: func(row []any) {
+		n := row[0].(int64)
+		found := reads[n].Add()
+		for i, place := range made.places[n] {
+			found[i] = row[place]
+		}
+	}}
+}
+
+// boundsOf returns [driver.Read].Until or Below, with a row for each look-up.
+func boundsOf(r *driver.Read) driver.Rows {
+	bounds := driver.Rows{Width: 1}
+	for _, until := range r.Until {
+		bounds.Add()[0] = until
+	}
+	for _, below := range r.Below {
+		bounds.Add()[0] = below
+	}
+	return bounds
+}
+
+// IsBounded reports whether a read obeys its Until, or a Below that bounds each look-up. One that waits for locks does
+// not, because its look-ups are sorted.
+func IsBounded(r *driver.Read) bool {
+	return (r.Until != nil || r.Below != nil && !slices.Contains(r.Below, "")) && (!r.Lock || r.Skip)
+}
+
+// Write returns the statement for writes.
+func (t *Texts) Write(writes []driver.Write) *Statement {
+	shapes, args := appendWrites(nil, nil, writes)
+	made := t.writes(shapes)
+	return &Statement{Text: made.sql, Args: args, changes: shapes, Planning: made.planning}
+}
+
+func appendWrites(shapes []shape, args []any, writes []driver.Write) ([]shape, []any) {
+	shapes = slices.Grow(shapes, len(writes))
+	for _, w := range writes {
+		s := shapeOf(w.Change, w.Rows)
+		shapes = append(shapes, s)
+		args = slices.Grow(args, w.Width-bits.OnesCount64(uint64(s.nulls|s.zeros)))
+		args = lists(args, w.Table, w.Given(), w.Rows, s)
+	}
+	return shapes, args
+}
+
+// Merge adds the writes of second to first. It reports false if they must stay apart: the parts of a
+// statement do not see each other.
+func (t *Texts) Merge(first, second *Statement) bool {
+	if first.changes == nil || second.changes == nil || len(first.changes)+len(second.changes) > MaxShapes {
+		return false
+	}
+	for _, a := range first.changes {
+		for _, b := range second.changes {
+			if a.table() == b.table() || a.role != 0 && b.role != 0 { // a statement has one deferred insert at most
+				return false
+			}
+		}
+	}
+	first.changes = append(first.changes, second.changes...)
+	first.Args = append(first.Args, second.Args...)
+	made := t.writes(first.changes)
+	first.Text, first.Planning, first.restoring = made.sql, made.planning, made.restoring
+	if second.Types != nil {
+		first.Types = second.Types
+		first.OnRow = second.OnRow
+	}
+	return true
+}
+
+// deferredArgs leaves room for the answer, which is usually merged into the statement.
+const deferredArgs = 40
+
+var verdictTypes = []driver.Type{driver.Integer}
+
+// DeferredInsert returns the statement that checks the assumptions of an insert, and writes its rows.
+func (t *Texts) DeferredInsert(insert deferred.Insert) *Statement {
+	st := &Statement{changes: make([]shape, 0, MaxShapes/2), Args: make([]any, 0, deferredArgs)}
+	st.changes, st.Args = appendChecks(st.changes, st.Args, expected, insert.Assumed.Reads()...)
+	if insert.Unless != nil {
+		st.Args = append(st.Args, insert.Unless.Erased)
+		st.changes, st.Args = appendChecks(st.changes, st.Args, unless, insert.Unless.Read)
+		st.Types = verdictTypes
+	}
+	checks := len(st.changes)
+	st.changes, st.Args = appendWrites(st.changes, st.Args, insert.Rows)
+	for i := range st.changes[checks:] {
+		st.changes[checks+i].role = conditional
+	}
+	made := t.writes(st.changes)
+	st.Text, st.Planning, st.restoring = made.sql, made.planning, made.restoring
+	return st
+}
+
+// TriedInsert returns the statement for [deferred.Comparer.Try]. It returns rows only if it has written.
+func (t *Texts) TriedInsert(insert deferred.Insert) *Statement {
+	shapes, args := make([]shape, 0, MaxShapes), make([]any, 0, deferredArgs) // the shapes stay on the stack
+	if insert.Assumed != nil {
+		shapes, args = appendChecks(shapes, args, expected, insert.Assumed.Reads()...)
+	}
+	checks := len(shapes)
+	shapes, args = appendWrites(shapes, args, insert.Rows)
+	made := t.text("try", shapes, func(b *builder) *text { return b.try(shapes[:checks], shapes[checks:]) })
+	return &Statement{
+		Text: made.sql, Args: args, Types: verdictTypes, isTried: true, Planning: made.planning, restoring: made.restoring,
+	}
+}
+
+func appendChecks(shapes []shape, args []any, as role, reads ...*driver.Read) ([]shape, []any) {
+	for _, r := range reads {
+		shapes = append(shapes, shape{of: r.Query, scalars: oneRow, top: true, role: as})
+		args = append(args, r.Found.Values...)
+		args = append(args, r.LookUps.Values...)
+	}
+	return shapes, args
+}
+
+// HasDeferredInsert reports whether a statement is from [Texts.DeferredInsert], or was merged with one that is.
+func HasDeferredInsert(s *Statement) bool {
+	return slices.ContainsFunc(s.changes, func(c shape) bool { return c.role != 0 })
+}
+
+// ContendedWait is how long a [contended.Tx] waits for a row. Other claims hold one for a few round trips at most. It is well below the
+// server's deadlock_timeout, so that no other transaction is aborted in its place.
+const ContendedWait = 250 * time.Millisecond
+
+var setContendedWait = setting{"lock_timeout", strconv.FormatInt(ContendedWait.Milliseconds(), 10)}.set()
+
+// EnterQueues takes a timeout and the numbers of advisory locks.
+// The server evaluates the columns from left to right. So the first timeout is for the queues, and the second for the rows.
+var EnterQueues = "SELECT pg_catalog.set_config('lock_timeout', $1::text, true), " +
+	"(SELECT pg_catalog.count(pg_catalog.pg_advisory_xact_lock(n)) FROM pg_catalog.unnest($2::bigint[]) n), " + setContendedWait
+
+// LockUnchanged returns the statement that enters the queues of a condition, locks its rows, and fails unless they meet it.
+func (t *Texts) LockUnchanged(c contended.Condition, queues []any) *Statement {
+	table, counter := c.Counter.Table, c.Counter.Set[0]
+	given := append(table.All(), counter, counter)
+	rows := shapeOf(c.Counter, c.Rows)
+	made := t.text("lock unchanged", []shape{rows}, func(b *builder) *text {
+		b.n = len(queues)
+		list := b.list(columnsOf(table, given), rows)
+		isInRange := fmt.Sprintf("x.%s BETWEEN w.v%d AND w.v%d", table.Columns[counter].Name, len(given)-2, len(given)-1)
+		byKey := &driver.Query{Table: table, Equal: table.Key, Lock: true}
+		scan, _ := b.scan(shape{of: byKey}, listed(table.Key), isUnchanged(table, c.Unchanged), isInRange)
+		hasAll := fmt.Sprintf("(SELECT pg_catalog.count(*) FROM (%s) w CROSS JOIN LATERAL (SELECT 1 FROM %s) o) = %s", list, scan, b.parameter("bigint"))
+		return &text{sql: EnterQueues + ", " + assertion([]string{hasAll})}
+	})
+	return &Statement{Text: made.sql, Args: append(lists(queues, table, given, c.Rows, rows), int64(c.Rows.Len()))}
+}
+
+// IncrementIfAbsent returns the statement for the rest of a condition.
+func (t *Texts) IncrementIfAbsent(c contended.Condition) *Statement {
+	shapes := []shape{shapeOf(c.Absent.Query, c.Absent.LookUps)}
+	args := lists(nil, c.Absent.Table, c.Absent.Order(), c.Absent.LookUps, shapes[0])
+	if c.Increments.Len() > 0 {
+		shapes, args = appendWrites(shapes, args, []driver.Write{{Change: c.Counter, Rows: c.Increments}})
+		shapes[1].increments = true
+	}
+	made := t.text("increment if absent", shapes, func(b *builder) *text {
+		isAbsent := assertion([]string{"NOT EXISTS (SELECT 1 FROM " + b.find(shapes[0]) + ")"})
+		if len(shapes) == 1 {
+			return &text{sql: "SELECT " + isAbsent}
+		}
+		return &text{sql: b.change(shapes[1], isAbsent)}
+	})
+	return &Statement{Text: made.sql, Args: args}
+}
+
+// Guess returns the statement for writes that returns 0, and writes nothing, if a row is not the same.
+func (t *Texts) Guess(same []driver.Same, writes []driver.Write) *Statement {
+	shapes, args := make([]shape, 0, MaxShapes), make([]any, 0, 32)
+	for _, s := range same {
+		table := t.same(s)
+		shapes = append(shapes, shapeOf(table, s.Rows))
+		args = lists(args, s.Table, s.Table.All()[:table.compared], s.Rows, shapes[len(shapes)-1])
+	}
+	shapes, args = appendWrites(shapes, args, writes)
+	made := t.guesses(shapes)
+	return &Statement{Text: made.sql, Args: args, Types: made.types, Planning: made.planning}
+}
+
+// same returns always the same pointer for a table, by which its text is found again.
+func (t *Texts) same(s driver.Same) *sameTable {
+	table := sameTable{s.Table, s.Lock, cmp.Or(s.Compared, len(s.Table.Columns))}
+	kept, _ := t.made.LoadOrStore(table, &table)
+	return kept.(*sameTable)
+}
+
+// Locking returns q with a lock, and always the same pointer, by which its text is found again.
+func (t *Texts) Locking(q *driver.Query) *driver.Query {
+	locked := *q
+	locked.Lock = true
+	kept, _ := t.made.LoadOrStore(q, &locked)
+	return kept.(*driver.Query)
+}
+
+// DeleteAll returns the statement that deletes the rows whose keys begin with key, and counts them.
+func (t *Texts) DeleteAll(table *driver.Table, key []any) *Statement {
+	made := t.deletion(table, len(key))
+	return &Statement{Text: made.sql, Args: key, Types: made.types, Planning: made.planning}
+}
+
+// MaxShapes is how many reads or writes one statement can have.
+const MaxShapes = 16
+
+// A shape is what the text for a query or a change depends on.
+type shape struct {
+	of      any       // a *driver.Query, *driver.Change or *driver.Table
+	scalars columnSet // the columns whose parameter is one value for all rows; the others are arrays
+	nulls   columnSet // the columns of a single new row that have no value, and so no parameter
+	zeros   columnSet // likewise for those that are 0
+	top     bool      // only the first row is wanted
+	bounded bool      // each look-up has one more value: see [driver.Read].Until and Below
+	role    role      // or 0
+
+	increments bool // an update adds to the first column that it sets
+}
+
+func shapeOf(of any, r driver.Rows) shape {
+	s := shape{of: of}
+	c, isChange := of.(*driver.Change)
+	if r.Len() == 1 {
+		s.scalars = oneRow
+		if isChange && c.Kind == driver.Insert {
+			s.nulls = columnsWith(r.Values, nil)
+			s.zeros = columnsWith(r.Values, int64(0))
+		}
+	} else if isChange && c.Kind == driver.Update && r.Len() >= manyRows {
+		for column, first := range r.Row(0) {
+			_, varies := first.([]byte) // can't be compared with !=
+			for i := column; i < len(r.Values) && !varies; i += r.Width {
+				varies = r.Values[i] != first
+			}
+			if !varies {
+				s.scalars |= 1 << column
+			}
+		}
+	}
+	return s
+}
+
+// manyRows is the size from which an update sends a value only once if all rows have it. Each set
+// of such columns needs a statement of its own.
+const manyRows = 64
+
+func columnsWith(row []any, wanted any) (found columnSet) {
+	for column, value := range row {
+		if value == wanted {
+			found |= 1 << column
+		}
+	}
+	return found
+}
+
+// table returns that of a query or a change.
+func (s shape) table() *driver.Table {
+	if q, ok := s.of.(*driver.Query); ok {
+		return q.Table
+	}
+	return s.of.(*driver.Change).Table
+}
+
+// lookUpColumns returns the columns that a look-up of a query has values for.
+func (s shape) lookUpColumns() []driver.Column {
+	q := s.of.(*driver.Query)
+	columns := columnsOf(q.Table, q.Order()[:q.Equal+q.After])
+	if s.bounded {
+		columns = append(columns, columns[q.Equal])
+	}
+	return columns
+}
+
+// A columnSet has a bit for each column.
+type columnSet uint64
+
+// oneRow has all columns: a single row needs no arrays.
+// An array would cost the server a function scan in each statement.
+const oneRow = ^columnSet(0)
+
+func (s columnSet) has(column int) bool { return s&(1<<column) != 0 }
+
+// A role is what a shape does in the statement of a deferred insert.
+type role uint8
+
+const (
+	expected    role = iota + 1 // a query
+	unless                      // a query, behind the expected ones
+	conditional                 // an insert
+)
+
+// lists appends the parameters for rows: a value or an array for each column.
+func lists(args []any, t *driver.Table, columns []int, r driver.Rows, s shape) []any {
+	for i, column := range columns {
+		switch c := t.Columns[column]; {
+		case s.nulls.has(i), s.zeros.has(i):
+		case s.scalars.has(i):
+			args = append(args, r.Values[i])
+		case c.Type == driver.Integer:
+			args = append(args, arrayOf(r, i, func(b []byte, v int64) []byte { return strconv.AppendInt(b, v, 10) }))
+		case c.Type == driver.Text:
+			args = append(args, arrayOf(r, i, AppendQuoted))
+		default:
+			all := make([][]byte, r.Len())
+			for n := range all {
+				all[n], _ = r.Row(n)[i].([]byte) // nil stands for NULL
+			}
+			args = append(args, all)
+		}
+	}
+	return args
+}
+
+// arrayOf returns a column as an array in text format, because pgx takes much longer to encode a
+// slice. The text never has a NULL, whose meaning depends on the setting array_nulls.
+func arrayOf[V any](r driver.Rows, column int, appendValue func([]byte, V) []byte) any {
+	n := r.Len()
+	for column > 0 && n > 0 && r.Row(n - 1)[column] == nil { // unnest fills up shorter arrays with NULL
+		n--
+	}
+	b := []byte{'{'}
+	for i := range n {
+		v, ok := r.Row(i)[column].(V)
+		if !ok {
+			return optionals[V](r, column)
+		}
+		if i == 0 {
+			b = appendValue(b, v)
+			b = slices.Grow(b, min(len(b), 64)*n)
+		} else {
+			b = appendValue(append(b, ','), v)
+		}
+	}
+	return string(append(b, '}'))
+}
+
+func optionals[V any](r driver.Rows, i int) []*V {
+	all := make([]*V, r.Len())
+	for n := range all {
+		if v, ok := r.Row(n)[i].(V); ok {
+			all[n] = &v
+		}
+	}
+	return all
+}
+
+var arrayEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
+
+// AppendQuoted appends an element of the text form of an array.
+func AppendQuoted(b []byte, s string) []byte {
+	return append(append(append(b, '"'), arrayEscapes.Replace(s)...), '"')
 }
