@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -140,4 +141,111 @@ func (r *run) endDrain() error {
 	}
 	r.waitUntil(nil)
 	return overrunOf(running)
+}
+
+// minRateBacklog is how many jobs must wait for a rate limit before a drain warns. Fewer are a peak, which the next
+// calls work off.
+const minRateBacklog = 20
+
+// warnOfUnusedRate logs once in a call if the drain leaves many jobs behind, although their rates would allow more
+// than the one job that each call begins.
+func (d *draining) warnOfUnusedRate(left []jobhost.Backlog) {
+	if d.o.RateLimitWait > 0 {
+		return
+	}
+	byLimit := map[string]int{} // the jobs of all kinds and queues that share a named limit
+	for _, b := range left {
+		if !d.hasUnusedRate(b) {
+			continue
+		}
+		waiting := b.Jobs
+		if name := b.Gaps.SharedLimit; name != "" {
+			byLimit[name] += b.Jobs
+			waiting = byLimit[name]
+		}
+		if waiting < minRateBacklog {
+			continue
+		}
+		d.part.RateWarning.Do(func() {
+			log := jobhost.WithTenant(d.o.Logger, b.Scope)
+			log.WarnContext(d.ctx, "worker: jobs pile up, because their rate limit lets each call of RunDue begin only one: "+
+				"give the rate limit a Burst, or set WorkerOptions.RateLimitWait", "trigger", b.Trigger)
+		})
+		return
+	}
+}
+
+// hasUnusedRate reports whether a Burst or a RateLimitWait would let calls that come each minute begin more jobs.
+func (d *draining) hasUnusedRate(b jobhost.Backlog) bool {
+	// After slow jobs, the rest of a gap is short enough to wait for. Then the drain has used the rate until
+	// its deadline.
+	isUsed := d.hasWaited && b.Wait <= shortGap
+	return b.Wait > 0 && !isUsed && b.Gaps.WithoutBurst > shortGap && b.Gaps.Longest < time.Minute
+}
+
+// An outsideJobs tells a drain for how long outside jobs have kept it open: see [runner.Drain]. Only the goroutine that
+// claims uses it.
+type outsideJobs struct {
+	streak *runner.Streak
+
+	// These say which sorts of jobs the worker has claimed among the kinds that have a rate limit or a named limit.
+	hasLimitedOutside bool
+	hasLimitedInside  bool
+}
+
+// isOutside reports whether no schedule, job or publication has recorded a job.
+func (t *task) isOutside() bool {
+	return t.Kind != Scheduled && !t.part.Own.HasJob(t.Cause, t.Trigger, t.IdempotencyID)
+}
+
+// withOwnWork returns the context for the task's handler. What an inside job records with it is inside work too.
+func (t *task) withOwnWork(ctx context.Context) context.Context {
+	if t.outside == nil || t.isInStreak {
+		return ctx
+	}
+	return runner.WithOwnWork(ctx, &t.part.Own)
+}
+
+// noteClaim adds the outside jobs of a claim to the streak. [task.finish] removes them.
+func (o *outsideJobs) noteClaim(tasks []*task, askedAt time.Time) {
+	if o == nil {
+		return
+	}
+	jobs := 0
+	var waited time.Duration
+	for _, t := range tasks {
+		isLimited := t.claim.Definitions[t.Trigger].RateLimit.Count > 0 || t.hasNamedLimits()
+		if !t.isOutside() {
+			o.hasLimitedInside = o.hasLimitedInside || isLimited
+			continue
+		}
+		o.hasLimitedOutside = o.hasLimitedOutside || isLimited
+		t.isInStreak = true
+		jobs++
+		// A job that has run before may have slept or snoozed since then. So its age counts only under a limit.
+		if t.Epoch == 1 || isLimited {
+			waited = max(waited, t.ageAtClaim())
+		}
+	}
+	if jobs > 0 {
+		o.streak.Join(jobs, askedAt, waited)
+	}
+}
+
+// ageAtClaim returns the time from the job's first due time to its claim. Both times are by the store's clock, which
+// can differ from that of the process.
+func (t *task) ageAtClaim() time.Duration {
+	claimedAt := t.LeaseUntil.Add(-t.o.Lease)
+	return min(claimedAt.Sub(t.RecordedAt), claimedAt.Sub(t.NotBefore))
+}
+
+// noteWait adds a wait for a rate limit to the streak. The streak bridges a short wait by itself, once the job begins.
+//
+// A long wait must count while it lasts, when the worker doesn't know the next job yet. So it counts unless all limited
+// jobs so far were inside jobs. A wrong guess can't keep the drain open for ever, because RateLimitWait ends such
+// waits.
+func (o *outsideJobs) noteWait(pause time.Duration) {
+	if pause > shortGap && (o.hasLimitedOutside || !o.hasLimitedInside) {
+		o.streak.Wait(pause)
+	}
 }

@@ -157,3 +157,31 @@ func (e *UnknownOutcomeError) Is(target error) bool { return target == countersi
 
 // Unwrap returns the cause.
 func (e *UnknownOutcomeError) Unwrap() error { return errkind.Without(e.Err) }
+
+// LeaseExpiredError is the [context.Cause] in a handler if the worker could not renew the lease in time, or if a remote worker has lost the
+// connection to its server. Return from the handler. The error matches [countersign.ErrRetryable].
+type LeaseExpiredError struct {
+	ID  string
+	Err error // of the last attempt to renew the lease, or nil
+}
+
+func (e *LeaseExpiredError) Error() string {
+	return fmt.Sprintf("occurrence: the lease of job %s was not renewed in time, so another worker may run it: return from the handler, and check the connection to the database: %v", e.ID, e.Err)
+}
+
+// Is reports whether target is the error's kind.
+func (e *LeaseExpiredError) Is(target error) bool { return target == countersign.ErrRetryable }
+
+// Unwrap returns the error of the renewal.
+func (e *LeaseExpiredError) Unwrap() error { return errkind.Without(e.Err) }
+
+// OverrunError says that some handlers were still running when [Worker.Run] returned. When their leases end, other workers can claim these
+// occurrences. Let handlers return when their context ends. The error matches [countersign.ErrRetryable].
+type OverrunError struct{ Occurrences []Claimed }
+
+func (e *OverrunError) Error() string {
+	return fmt.Sprintf("occurrence: the worker has stopped, and the handlers of %d jobs are still running: let handlers return when their context ends, or raise WorkerOptions.StopTimeout", len(e.Occurrences))
+}
+
+// Is reports whether target is the error's kind.
+func (e *OverrunError) Is(target error) bool { return target == countersign.ErrRetryable }

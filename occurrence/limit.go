@@ -1,12 +1,21 @@
 package occurrence
 
 import (
+	"cmp"
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errtext"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port"
 )
 
 // Bounds of named limits.
@@ -162,4 +171,147 @@ func (w *Worker) limits() map[string][]LimitDefinition {
 		all[name], _ = definitionsOf(o.Limits) // Handle has checked them
 	}
 	return all
+}
+
+// A LimitConfigurer gives single keys of a limit other values. Every backend of this module implements it. The rules for concurrency
+// and errors are those of [Queue].
+type LimitConfigurer interface {
+	// ConfigureLimitKey replaces the values of a key: see [Limit.Configure]. The limit need not be stored yet, because a program can
+	// call this before its workers begin. The values have an effect while a limit of this name is per key.
+	ConfigureLimitKey(ctx context.Context, req ConfigureLimitKey) error
+}
+
+// ConfigureLimitKey is the request of [Limit.Configure] and of [LimitConfigurer.ConfigureLimitKey].
+type ConfigureLimitKey struct {
+	EventStore string // the default is that of [countersign.DefaultScope]
+	Limit      string // its name; [Limit.Configure] sets it
+	Key        string // a LimitKey, or the name of a namespace for its jobs that have none
+
+	// A zero value is that of the limit, so a request with neither takes back what the key has had.
+	Concurrency int
+	RateLimit   RateLimit
+}
+
+// Check returns the first error in the request.
+func (r ConfigureLimitKey) Check() error {
+	if err := countersign.CheckIdentity("event store", cmp.Or(r.EventStore, "-")); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentity("limit's name", r.Limit); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentity("limit key", r.Key); err != nil {
+		return err
+	}
+	if r.Concurrency == 0 && r.RateLimit == (RateLimit{}) {
+		return nil
+	}
+	return LimitDefinition{Name: r.Limit, LimitOptions: LimitOptions{Concurrency: r.Concurrency, RateLimit: r.RateLimit}}.check()
+}
+
+// Configure gives one key of a limit per key other values, as for a customer with a paid plan. They replace those of an earlier call,
+// and hold for all workers until the next one, whatever the [LimitOptions] of later deployments are. A request that has only a Key takes
+// them back. Jobs that are running go on, and an operator's override of the key comes first.
+//
+// db is a backend, or a transaction of one, in which the change takes effect with the commit. Keep that transaction short, because no
+// job of the limit begins until it has ended. A wrapper of the store must have the method of [LimitConfigurer].
+//
+// If the limit is not per key, the error is a [*countersign.MalformedError]. So it is if the request has no EventStore, and workers have
+// stored the limit only in another than the default one. You can call Configure again after any error.
+func (l *Limit) Configure(ctx context.Context, db Queue, req ConfigureLimitKey) error {
+	switch {
+	case l == nil:
+		return &countersign.MalformedError{Field: "limit", Reason: "is nil"}
+	case db == nil:
+		return errNoQueue
+	case ctx == nil:
+		return &countersign.MalformedError{Field: "context", Reason: "is nil"}
+	}
+	if err := l.definition.check(); err != nil {
+		return err
+	}
+	if !l.definition.PerKey {
+		return &countersign.MalformedError{Field: fmt.Sprintf("limit %q", l.Name()), Reason: "has no keys to configure: it lacks the option PerKey"}
+	}
+	req.Limit = cmp.Or(req.Limit, l.Name())
+	if req.Limit != l.Name() {
+		return &countersign.MalformedError{Field: "request", Reason: fmt.Sprintf("names the limit %.80q instead of %q", req.Limit, l.Name())}
+	}
+	configurer, ok := db.(LimitConfigurer)
+	if !ok {
+		return &port.HiddenError{Remedy: port.Remedy(db)}
+	}
+	return repeatWhileUnknown(ctx, func() error { return configurer.ConfigureLimitKey(ctx, req) })
+}
+
+// throttle pauses a limit, and lets the job wait. If the job can't pause that limit, it waits all the same, because the other side has
+// asked for that. The mistake then becomes its last error.
+func (t *task) throttle(ctx context.Context, throttle *jobstep.Throttle) error {
+	req := ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: throttle.Delay}
+	pausesLimit, mistake := t.checkThrottle(throttle)
+	if pausesLimit {
+		req.Throttles = throttle.Limit
+	}
+	if mistake != nil {
+		req.Setback = jobwait.Setback{Wait: jobwait.Retrying, Error: mistake.Error()}
+	}
+	return t.release(ctx, req, cmp.Or(mistake, error(throttle)))
+}
+
+// noteMissingLimitKey notes that the job lacks the key that its kind would give it. It shares its queue's key with the jobs of other
+// customers, so it must not pause that.
+func (t *task) noteMissingLimitKey(trigger string) {
+	t.lacksLimitKey.Store(true)
+	if _, isLogged := t.missingKeys.LoadOrStore(trigger, true); !isLogged {
+		t.log().Warn("worker: a job lacks the key of its kind's WithLimitKey, so it shares its limit with other customers: " +
+			"record it with the kind's own Record or Start, or give its row in new_jobs a limit_key")
+	}
+}
+
+// throttleWarningInterval is the minimum time between two warnings about one limit.
+const throttleWarningInterval = time.Minute
+
+// throttleWarnings keeps a provider that refuses every request from flooding a worker's log.
+type throttleWarnings struct {
+	mu       sync.Mutex
+	loggedAt map[string]time.Time // by the limit's name
+}
+
+// allow reports whether a warning about the limit is due. If so, the caller must log it.
+func (w *throttleWarnings) allow(limit string) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if time.Since(w.loggedAt[limit]) < throttleWarningInterval {
+		return false
+	}
+	w.loggedAt[limit] = time.Now()
+	return true
+}
+
+// checkThrottle logs the reason of a throttle, and reports whether the job pauses the limit. If a mistake prevents
+// that, it logs and returns the mistake.
+func (t *task) checkThrottle(throttle *jobstep.Throttle) (pausesLimit bool, mistake error) {
+	if t.throttleWarnings.allow(throttle.Limit) {
+		t.log().Warn("worker: a limit is throttled", "error", errtext.WithoutURLSecrets(throttle), "delay", throttle.Delay)
+	}
+	kind := t.Trigger
+	if compensated, ok := strings.CutSuffix(kind, GiveUpTrigger("")); ok && t.claim.Definitions[compensated].GivesUp {
+		kind = compensated
+	}
+	options, isTyped := t.options[kind]
+	listed := slices.IndexFunc(options.Limits, func(l *Limit) bool { return l.Name() == throttle.Limit })
+	switch {
+	case listed >= 0:
+		wouldPauseOthers := options.Limits[listed].definition.PerKey && t.lacksLimitKey.Load()
+		return !wouldPauseOthers, nil
+	case throttle.Limit == "":
+		mistake = errors.New("no limit is paused, because Throttled was called on a nil *Limit: make it with NewLimit")
+	case !isTyped:
+		t.log().Warn("worker: a job without a definition was throttled, which pauses the limit only if another worker defines it", "error", errtext.WithoutURLSecrets(throttle))
+		return true, nil
+	default:
+		mistake = fmt.Errorf("the limit %.80q is not paused, because %.80q does not list it: add it to the Limits in the options", throttle.Limit, kind)
+	}
+	t.log().Error("worker: a throttled job can't pause its limit", "error", mistake)
+	return false, mistake
 }

@@ -3,9 +3,11 @@ package once
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/datasubject"
@@ -16,6 +18,41 @@ import (
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/internal/untyped"
 )
+
+// A Message is what a handler is asked to handle.
+type Message struct {
+	// Handler names the handler, as in "reserve-stock". It is part of the identity, so
+	// several handlers can each handle the same message once. Do not rename it: all old
+	// messages would be new to the new name.
+	Handler string
+
+	// ID is the same on every delivery of the message: the broker's message id, or the
+	// Idempotency-Key of an HTTP client, after you have checked that there is one. If
+	// several senders choose ids, put the sender in front, as in customer+"/"+key.
+	// Otherwise one of them gets the other's answer.
+	ID string
+
+	// Body is what the handler reads. The same ID with another body is an
+	// [*IDConflictError], never the answer to another question. Bodies are compared byte
+	// by byte. Only the SHA-256 is stored.
+	Body []byte
+
+	// PublishedAt is when the message was published, as the broker says: the same on every
+	// delivery. Set it if old answers are to be deleted: see package
+	// [github.com/countersign/countersign/retention]. The answers to messages without it are
+	// kept for ever, except with PublishedNow. If a message is sent again, its answer is as old
+	// as the latest publication.
+	PublishedAt time.Time
+
+	// PublishedNow is for messages that have no such time, like HTTP requests. Each delivery counts as published when it comes. So old
+	// answers can be deleted, and a delivery that comes after that is handled like a new message. Repetitions don't prolong the
+	// life of the answer.
+	PublishedNow bool
+}
+
+func (m Message) key() Key {
+	return Key{PublishedNow: m.PublishedNow, Handler: m.Handler, ID: m.ID, BodySum: sha256.Sum256(m.Body), PublishedAt: m.PublishedAt.UTC().Truncate(time.Microsecond)}
+}
 
 // Do handles a message once. If the message has no answer yet, Do runs handle in a
 // transaction, and commits what handle wrote together with the answer. If it has one,
@@ -61,6 +98,9 @@ func Do[Answer any, T Tx](ctx context.Context, db Database[T], m Message, handle
 
 // A handler is a user's function that returns a pointer to its answer.
 type handler func(ctx context.Context, tx Tx) (answer any, err error)
+
+// repeats is how often a message of unknown outcome is handled again.
+const repeats = 6
 
 // do does the work of [Do], which is compiled again for each type of answer: see package [untyped]. store is the user's database, from
 // which db was made. answer points to a zero value, which stays zero after an error.
@@ -125,12 +165,6 @@ func checkUsage(handler string, context, database, function bool) error {
 	return &UsageError{Reason: reason}
 }
 
-// handlerFailed marks an error as the handler's on its way through the database.
-type handlerFailed struct{ err error }
-
-func (e *handlerFailed) Error() string { return e.err.Error() }
-func (e *handlerFailed) Unwrap() error { return e.err }
-
 // handleOnce returns the record that the message has in the end.
 func handleOnce(ctx context.Context, db Database[Tx], key Key, handle func(ctx context.Context, tx Tx) ([]byte, error)) (*Record, error) {
 	var label datasubject.Label // as the last run has left it
@@ -155,6 +189,13 @@ func handleOnce(ctx context.Context, db Database[Tx], key Key, handle func(ctx c
 		return Record{Key: key, Refused: true, Answer: reasonOf(failed.err)}, nil
 	})
 }
+
+// handlerFailed marks an error as the handler's on its way through the database.
+type handlerFailed struct{ err error }
+
+func (e *handlerFailed) Error() string { return e.err.Error() }
+
+func (e *handlerFailed) Unwrap() error { return e.err }
 
 // recordOnce returns the message's record. If there is none, newRecord makes it in
 // the same transaction.
@@ -190,6 +231,3 @@ func encode(answer any) ([]byte, error) {
 	}
 	return text, Record{Answer: text}.checkAnswer()
 }
-
-// repeats is how often a message of unknown outcome is handled again.
-const repeats = 6

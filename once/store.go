@@ -2,7 +2,13 @@ package once
 
 import (
 	"context"
+	"crypto/sha256"
+	"fmt"
 	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // A Database runs a function in one of its transactions. Every backend of this
@@ -33,6 +39,60 @@ type Tx interface {
 	RecordAnswer(ctx context.Context, r Record) error
 }
 
+// A Key identifies a message to a store.
+type Key struct {
+	Handler string
+	ID      string
+	BodySum [sha256.Size]byte // of the message's body
+
+	PublishedAt  time.Time // in UTC, truncated to microseconds; zero if the message has none
+	PublishedNow bool      // the store sets PublishedAt to its own time, and never returns a [*countersign.RetentionGapError]
+
+	// Package ack sets these two. A store keeps them with the record.
+	KindSum int64 `json:",omitzero"` // a hash of the message's kind; 0 if that is not known
+	KeepsID bool  `json:",omitzero"` // retention deletes only the record's Answer
+}
+
+// Check reports the first rule that the key breaks, as
+// [countersign.CheckIdentity] does.
+func (k Key) Check() error {
+	if err := countersign.CheckIdentity("handler", k.Handler); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentity("message id", k.ID); err != nil {
+		return err
+	}
+	return valid.Time("time of publication", k.PublishedAt)
+}
+
+// MaxAnswerBytes is the greatest size of an answer as JSON.
+const MaxAnswerBytes = 1 << 20
+
+// A Record is the stored answer or refusal. Only two things change it. PublishedAt moves to the latest publication of
+// the message. And [Eraser.EraseAnswer] empties Answer, as does retention where it leaves the id.
+type Record struct {
+	Key
+	Refused bool
+	// Answer is the handler's answer as JSON, or the reason of the refusal as plain
+	// text.
+	Answer []byte
+}
+
+// Check reports the first rule that the record breaks.
+func (r Record) Check() error {
+	if err := r.checkAnswer(); err != nil {
+		return err
+	}
+	return r.Key.Check()
+}
+
+func (r Record) checkAnswer() error {
+	if n := len(r.Answer); n > MaxAnswerBytes {
+		return &countersign.LimitError{Field: "answer", Unit: "bytes", Limit: MaxAnswerBytes, Actual: int64(n)}
+	}
+	return nil
+}
+
 // Answers are for operators and tests. Every backend implements it.
 type Answers interface {
 	// ReadAnswer returns how a message was answered, or nil if it has no record.
@@ -48,3 +108,37 @@ type Answered struct {
 	Record
 	At time.Time // the store's time
 }
+
+// An Eraser erases single answers. Every store of this library implements it; their transactions don't.
+type Eraser interface {
+	// EraseAnswer removes the answer to a message, or the reason of its refusal, and reports whether
+	// the message has a record. The handler's name, the id, the hash of the body and the times stay,
+	// so the handler does not run again. [Do] then returns an [*UnreadableAnswerError] that matches
+	// [ErrErased], or a [*RefusedError] without a reason.
+	//
+	// The erasure is listed in the audit log, once. You can repeat the request after any error.
+	EraseAnswer(ctx context.Context, req EraseAnswer) (found bool, err error)
+}
+
+// EraseAnswer is the request of [Eraser.EraseAnswer].
+type EraseAnswer struct {
+	Handler  string
+	ID       string // of the message
+	Operator string // who erases the answer
+	Reason   string // for the audit log; it can be empty
+}
+
+// Check returns the first error in the request: a [*countersign.MalformedError] or a [*countersign.LimitError].
+func (r EraseAnswer) Check() error {
+	if err := (Key{Handler: r.Handler, ID: r.ID}).Check(); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentity("operator", r.Operator); err != nil {
+		return err
+	}
+	return valid.Text("reason", r.Reason, audit.MaxReasonBytes)
+}
+
+// ErrErased is the cause of an [*UnreadableAnswerError] after [Eraser.EraseAnswer], or after retention has left only
+// the id of a message. It matches [countersign.ErrRefused].
+var ErrErased = fmt.Errorf("once: the answer was erased: %w", countersign.ErrRefused)

@@ -87,3 +87,58 @@ func (h *Host) finish(risk isolation.Risk) {
 		h.wake()
 	}
 }
+
+// Admit reserves a place for a job, unless it may not run beside the others now. A job that must
+// run alone waits for ordinary ones only as long as patience.
+func (l *Link) Admit(job Job, risk isolation.Risk, patience time.Duration) bool {
+	if l == nil {
+		return true
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if _, again := l.admitted[job]; again {
+		return true
+	}
+	if !l.host.Load().enter(risk, patience) {
+		return false
+	}
+	l.admitted[job] = risk
+	return true
+}
+
+// Withdraw frees the places of admitted jobs that were not started, except for those to keep.
+func (l *Link) Withdraw(keep map[Job]bool) {
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for job, risk := range l.admitted {
+		if !keep[job] {
+			l.host.Load().leave(risk)
+			delete(l.admitted, job)
+		}
+	}
+}
+
+// Start takes over the place of a claimed job. Call done when its outcome is stored.
+func (l *Link) Start(job Job) (done func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	risk, ok := l.admitted[job]
+	if !ok {
+		return func() {}
+	}
+	delete(l.admitted, job)
+	return func() { l.host.Load().finish(risk) }
+}
+
+// Enter counts an ordinary job that no claim has admitted, unless it may not run now. Call done when its outcome is
+// stored.
+func (l *Link) Enter() (done func(), ok bool) {
+	host := l.host.Load()
+	return func() { host.finish(isolation.Ordinary) }, host.enter(isolation.Ordinary, 0)
+}
+
+// IsExclusive reports whether no ordinary job is admitted now, so that a search for one is in vain.
+func (l *Link) IsExclusive() bool { return l != nil && l.host.Load().isExclusive() }

@@ -97,3 +97,31 @@ func isJobID(id string) bool { return len(id) == 64 && strings.Trim(id, "0123456
 
 // ProviderKey returns the idempotency key that a step sends to another system.
 func ProviderKey(globalID, name string) string { return digest.Of(keyTag, globalID, name)[:32] }
+
+// globalIDTag is a part of every GlobalID, so it must never change.
+const globalIDTag = "countersign/occurrence-global/v1"
+
+// GlobalID returns the id under which other systems know a job of a store.
+func GlobalID(storeID, job string) string { return digest.Of(globalIDTag, storeID, job) }
+
+// IsRandomID reports whether an id has the form of [crypto/rand.Text], as those that the library makes up. Somebody may
+// record an id of another form again, even if a wrapper or a remote caller says that it is random.
+func IsRandomID(id string) bool {
+	const alphabet, shortest = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567", 26
+	return len(id) >= shortest && strings.Trim(id, alphabet) == ""
+}
+
+// GiveUpSuffix ends the trigger of the compensations of another one.
+const GiveUpSuffix = ":give-up"
+
+// CheckRecordable returns a [*countersign.MalformedError] for the name of a job that only the store may record. It guards the ways
+// in for other programs.
+func CheckRecordable(trigger, id string) error {
+	if _, _, isChild := ParseChildID(id); isChild {
+		return &countersign.MalformedError{Field: "idempotency id", Reason: "is that of a flow's child: choose another one"}
+	}
+	if strings.HasSuffix(trigger, GiveUpSuffix) || IsCleanUp(trigger) {
+		return &countersign.MalformedError{Field: "trigger", Reason: "is that of compensations, which only the store records: choose another name"}
+	}
+	return nil
+}

@@ -4,22 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"runtime"
 	"runtime/debug"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign/internal/errorgroup"
+	"github.com/countersign/countersign/internal/errtext"
+	"github.com/countersign/countersign/internal/handlertx"
+	"github.com/countersign/countersign/internal/timer"
 )
-
-var errGoexit error = goexit{}
-
-type goexit struct{}
-
-func (goexit) Error() string { return "the handler ended its goroutine" }
-
-// A PanicError is the error of a handler that has panicked.
-type PanicError struct{ text string }
-
-func (e *PanicError) Error() string { return e.text }
 
 // Call calls a handler with a time limit, and sets *err to its error. A panic is an error, too.
 // If the handler ends its goroutine with [runtime.Goexit], as testing.T.FailNow does, Call
@@ -40,12 +35,16 @@ func Call(ctx context.Context, limit time.Duration, err *error, handler func(ctx
 	}
 }
 
-func stoppedAfter(limit time.Duration, err error) error {
-	if limit < time.Millisecond {
-		return fmt.Errorf("the handler was stopped after %v: %w; give its timeout a unit, as in %d * time.Second", limit, err, int64(limit))
-	}
-	return fmt.Errorf("the handler was stopped after %v: %w", limit, err)
-}
+var errGoexit error = goexit{}
+
+type goexit struct{}
+
+func (goexit) Error() string { return "the handler ended its goroutine" }
+
+// A PanicError is the error of a handler that has panicked.
+type PanicError struct{ text string }
+
+func (e *PanicError) Error() string { return e.text }
 
 // Redacted implements the interface of [errtext.Describe]. It leaves out the value and the stack, which can quote data.
 // The name of a function can't.
@@ -56,5 +55,209 @@ func (e *PanicError) Redacted() string {
 	return "the handler has panicked"
 }
 
-// WithoutMarks returns the error inside the marks of [Never] and [NotDone], or err itself.
-func WithoutMarks(err error) error { return WithoutNotDone(Unmarked(err)) }
+func stoppedAfter(limit time.Duration, err error) error {
+	if limit < time.Millisecond {
+		return fmt.Errorf("the handler was stopped after %v: %w; give its timeout a unit, as in %d * time.Second", limit, err, int64(limit))
+	}
+	return fmt.Errorf("the handler was stopped after %v: %w", limit, err)
+}
+
+// ErrStuck says that a handler has not returned, although its context has ended some time ago. It still runs.
+var ErrStuck = errtext.New("the handler did not return in time after its context had ended")
+
+const (
+	// Overtime is how long a handler can go on after its time limit, until it is given up.
+	Overtime = 10 * time.Second
+
+	// LongestCall is the greatest time limit for [Watchdog] and [CallAside].
+	LongestCall = math.MaxInt64 - Overtime
+
+	asideGrace = time.Second // how long CallAside waits after its context has ended
+)
+
+// Watchdog watches a handler that begins now. Call stop when the handler has returned.
+//
+// The handler has its time limit and [Overtime]. If ctx ends before that, it has grace from then on
+// instead. After that time giveUp is called once, in a goroutine of its own. stop does not wait for it.
+func Watchdog(ctx context.Context, limit, grace time.Duration, giveUp func()) (stop func()) {
+	var isOver atomic.Bool // the end of ctx can restart a timer that has fired or was stopped
+	overdue := timer.AfterFunc(limit+Overtime, func() {
+		wasOver := isOver.Swap(true)
+		if !wasOver {
+			giveUp()
+		}
+	})
+	unwatch := context.AfterFunc(ctx, func() { overdue.Reset(grace) })
+	return func() {
+		isOver.Store(true)
+		unwatch()
+		overdue.Stop()
+	}
+}
+
+// CallAside is like [Call], but runs the handler in a goroutine of its own. If the handler doesn't return soon after its
+// context has ended, the error is [ErrStuck].
+func CallAside(ctx context.Context, limit time.Duration, handler func(ctx context.Context) error) error {
+	ended := make(chan error, 2) // neither the handler nor the watchdog blocks if it comes second
+	go func() {
+		var err error
+		defer func() { ended <- err }() // also after runtime.Goexit
+		Call(ctx, limit, &err, handler)
+	}()
+	stop := Watchdog(ctx, limit, asideGrace, func() { ended <- ErrStuck })
+	defer stop()
+	return <-ended
+}
+
+// A HandOver calls handlers one after another. It is like [CallAside], but needs no goroutine for a handler that
+// returns in time.
+type HandOver struct {
+	ctx       context.Context
+	limit     time.Duration
+	takeOver  func(err error)
+	overdue   *timer.Timer
+	unwatch   func() bool
+	isRunning atomic.Bool // whoever clears it goes on with the caller's work
+}
+
+// NewHandOver returns one whose handlers get ctx and the time limit. Close it after the last one, also if that ends the
+// goroutine.
+func NewHandOver(ctx context.Context, limit time.Duration, takeOver func(err error)) *HandOver {
+	h := &HandOver{ctx: ctx, limit: limit, takeOver: takeOver}
+	h.overdue = timer.AfterFunc(limit+Overtime, func() { h.handOver(ErrStuck) })
+	h.unwatch = context.AfterFunc(ctx, func() { h.overdue.Reset(asideGrace) })
+	return h
+}
+
+// Call calls a handler. If that is stuck or ends its goroutine, Call never returns, and takeOver gets the error in
+// another goroutine.
+func (h *HandOver) Call(handler func(ctx context.Context) error) (err error) {
+	h.isRunning.Store(true)
+	if h.overdue.Reset(h.limit + Overtime); h.ctx.Err() != nil {
+		h.overdue.Reset(asideGrace)
+	}
+	defer func() { h.handOver(err) }() // after runtime.Goexit
+	Call(h.ctx, h.limit, &err, handler)
+	if hasFired := !h.overdue.Stop(); hasFired { // it must not hit the next call
+		h.handOver(ErrStuck)
+	}
+	if !h.isRunning.Swap(false) {
+		runtime.Goexit()
+	}
+	return err
+}
+
+func (h *HandOver) handOver(err error) {
+	if h.isRunning.Swap(false) {
+		go h.takeOver(err)
+	}
+}
+
+// Close stops its timer.
+func (h *HandOver) Close() {
+	h.unwatch()
+	h.overdue.Stop()
+}
+
+// ForHandler sets [handlertx.Caller].IsHandler.
+func ForHandler(ctx context.Context) context.Context {
+	return handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.IsHandler = true })
+}
+
+// IsForHandler reports whether the context comes from [ForHandler].
+func IsForHandler(ctx context.Context) bool { return handlertx.CallerOf(ctx).IsHandler }
+
+// InLeasedTx runs a transaction of a runner that holds a lease, with [handlertx.Caller].IsLeased. The context of
+// body lacks that: no lease protects a transaction that a handler begins on another store.
+func InLeasedTx[T any](
+	ctx context.Context,
+	inTx func(ctx context.Context, body func(ctx context.Context, tx T) error) error,
+	body func(ctx context.Context, tx T) error,
+) error {
+	leased := handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.IsLeased = true })
+	return inTx(leased, func(ctx context.Context, tx T) error {
+		return body(handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.IsLeased = false }), tx)
+	})
+}
+
+// ErrBusy is matched by store.BusyError, for the runners, which can't import package store.
+var ErrBusy = errtext.New("the store is busy")
+
+// Starvation finds out whether a handler has failed only because others were using the store.
+// The zero value is ready to use, for one call of a handler.
+type Starvation struct{ waits handlertx.Waits }
+
+// Watch returns the context for the handler.
+func (s *Starvation) Watch(ctx context.Context) context.Context {
+	return handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.Waits = &s.waits })
+}
+
+// Explains reports whether a wait for the store explains the handler's error.
+func (s *Starvation) Explains(err error) bool {
+	return !s.IsOwnFault() && !IsNever(err) && isStarved(&s.waits, err)
+}
+
+func isStarved(waits *handlertx.Waits, err error) bool {
+	return err != nil && (waits.InVain.Load() || errors.Is(err, ErrBusy))
+}
+
+// IsOwnFault reports whether a transaction of the handler has failed because the handler has waited for it. That would happen each time.
+func (s *Starvation) IsOwnFault() bool { return s.waits.ForItself.Load() }
+
+// InBackground returns the context for a runner that limits the number of its handlers, and watches none with a
+// [Starvation]. The transactions that begin with it wait among those of jobs, so that a backlog can't fill the queue of
+// the requests.
+func InBackground(ctx context.Context) context.Context {
+	if handlertx.CallerOf(ctx).Waits != nil {
+		return ctx
+	}
+	return new(Starvation).Watch(ctx)
+}
+
+// NoteStarved says that a request has waited in vain for a connection or the write lock. Its error
+// alone does not tell: the handler's time limit can end the wait, and the handler can replace the error.
+func NoteStarved(ctx context.Context) {
+	if waits := handlertx.CallerOf(ctx).Waits; waits != nil {
+		waits.InVain.Store(true)
+	}
+}
+
+// NoteBlocking says that another request is waiting for the write lock, which the context's handler holds.
+func NoteBlocking(ctx context.Context) {
+	if waits := handlertx.CallerOf(ctx).Waits; waits != nil {
+		waits.ByOthers.Store(true)
+	}
+}
+
+// A Holder knows which handler holds the only write lock of a database, and so finds one that waits for itself. The zero value is
+// ready to use.
+type Holder struct{ current atomic.Pointer[holding] }
+
+type holding struct {
+	handler  *handlertx.Waits
+	hasAsked atomic.Bool // for the lock that it holds
+}
+
+// Run calls the body of a transaction that holds the lock.
+func (h *Holder) Run(ctx context.Context, body func() error) error {
+	waits := handlertx.CallerOf(ctx).Waits
+	if waits == nil {
+		return body()
+	}
+	held := &holding{handler: waits}
+	h.current.Store(held)
+	defer h.current.Store(nil)
+	err := body()
+	if held.hasAsked.Load() && isStarved(waits, err) {
+		waits.ForItself.Store(true)
+	}
+	return err
+}
+
+// NoteAsking says that a request will need the lock.
+func (h *Holder) NoteAsking(ctx context.Context) {
+	held := h.current.Load()
+	if held != nil && handlertx.CallerOf(ctx).Waits == held.handler {
+		held.hasAsked.Store(true)
+	}
+}

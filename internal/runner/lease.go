@@ -2,22 +2,13 @@ package runner
 
 import (
 	"context"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign/internal/timer"
 )
-
-// Terms are the terms of a [Lease].
-type Terms struct {
-	Length time.Duration // that the store grants with the claim and with each renewal
-	// Renew asks the store for the lease again. If the error [IsFinal], the lease is lost.
-	Renew func(ctx context.Context) error
-	// Expired returns the cause that ends the lease's context if it was not renewed in time.
-	// err is the last error of Renew, or nil.
-	Expired func(err error) error
-}
 
 // A Lease is a lease that a store has granted to this process. The process counts it with its
 // own monotonic clock, from the moment before it sent the request. So its handlers are stopped
@@ -44,6 +35,16 @@ type Lease struct {
 	isClosed bool
 }
 
+// Terms are the terms of a [Lease].
+type Terms struct {
+	Length time.Duration // that the store grants with the claim and with each renewal
+	// Renew asks the store for the lease again. If the error [IsFinal], the lease is lost.
+	Renew func(ctx context.Context) error
+	// Expired returns the cause that ends the lease's context if it was not renewed in time.
+	// err is the last error of Renew, or nil.
+	Expired func(err error) error
+}
+
 // Hold keeps a lease that the store has granted, and renews it until [Lease.Close] or until ctx
 // ends. asked is the time before the claim was sent. The context that it returns ends with ctx
 // or with the lease.
@@ -54,12 +55,6 @@ func Hold(ctx context.Context, asked time.Time, terms Terms) (context.Context, *
 	defer l.mu.Unlock()
 	l.renewal = timer.AfterFunc(l.untilRenewal(), l.keep)
 	return held, l
-}
-
-// left returns how long handlers may still run. An eighth of the lease is kept back, for
-// handlers that need a moment to return, and for clocks that run at different speeds.
-func (l *Lease) left() time.Duration {
-	return time.Until(l.asked.Add(l.terms.Length - l.terms.Length/8))
 }
 
 // Ready returns nil if a handler may start. If half of the lease has passed since it was
@@ -85,62 +80,6 @@ func (l *Lease) Ready(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 	}
-}
-
-// Renewed says that the store has renewed the lease with a request that was sent at that time.
-func (l *Lease) Renewed(asked time.Time) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !asked.After(l.asked) {
-		return
-	}
-	l.asked, l.err = asked, nil
-	if l.expiry != nil {
-		l.expiry.Reset(l.left())
-	}
-	if l.renewed != nil {
-		close(l.renewed)
-		l.renewed = nil
-	}
-}
-
-// Ended returns a channel that is closed when the lease has expired or is lost. Unlike the
-// context, it stays open if only the context of [Hold] has ended.
-func (l *Lease) Ended() <-chan struct{} { return l.ended }
-
-// Close ends the context, and stops renewing the lease.
-func (l *Lease) Close() {
-	l.end(nil)
-	l.mu.Lock()
-	l.isClosed = true
-	l.renewal.Stop()
-	if l.expiry != nil {
-		l.expiry.Stop()
-	}
-	l.mu.Unlock()
-	l.busy <- struct{}{} // waits for a renewal that is under way, whose context has ended
-	l.stall.Load().leave(l)
-}
-
-func (l *Lease) expire() {
-	l.mu.Lock()
-	err := l.err
-	alive := l.held.Err() == nil && (l.left() > 0 || l.isStalled())
-	if alive {
-		l.expiry.Reset(max(l.left(), stallPoll))
-	}
-	l.mu.Unlock()
-	if !alive {
-		l.lose(l.terms.Expired(err))
-	}
-}
-
-// isStalled reports whether a [Stall] keeps the lease alive. The caller holds l.mu.
-func (l *Lease) isStalled() bool { return l.stall.Load().protects(l, time.Now().Add(l.left())) }
-
-func (l *Lease) lose(cause error) {
-	l.once.Do(func() { close(l.ended) })
-	l.end(cause)
 }
 
 // untilRenewal returns how long it takes until a third of the lease has passed.
@@ -196,4 +135,194 @@ func (l *Lease) renew(ctx context.Context) bool {
 		return false
 	}
 	return true
+}
+
+// Renewed says that the store has renewed the lease with a request that was sent at that time.
+func (l *Lease) Renewed(asked time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !asked.After(l.asked) {
+		return
+	}
+	l.asked, l.err = asked, nil
+	if l.expiry != nil {
+		l.expiry.Reset(l.left())
+	}
+	if l.renewed != nil {
+		close(l.renewed)
+		l.renewed = nil
+	}
+}
+
+// left returns how long handlers may still run. An eighth of the lease is kept back, for
+// handlers that need a moment to return, and for clocks that run at different speeds.
+func (l *Lease) left() time.Duration {
+	return time.Until(l.asked.Add(l.terms.Length - l.terms.Length/8))
+}
+
+func (l *Lease) expire() {
+	l.mu.Lock()
+	err := l.err
+	alive := l.held.Err() == nil && (l.left() > 0 || l.isStalled())
+	if alive {
+		l.expiry.Reset(max(l.left(), stallPoll))
+	}
+	l.mu.Unlock()
+	if !alive {
+		l.lose(l.terms.Expired(err))
+	}
+}
+
+// isStalled reports whether a [Stall] keeps the lease alive. The caller holds l.mu.
+func (l *Lease) isStalled() bool { return l.stall.Load().protects(l, time.Now().Add(l.left())) }
+
+func (l *Lease) lose(cause error) {
+	l.once.Do(func() { close(l.ended) })
+	l.end(cause)
+}
+
+// Ended returns a channel that is closed when the lease has expired or is lost. Unlike the
+// context, it stays open if only the context of [Hold] has ended.
+func (l *Lease) Ended() <-chan struct{} { return l.ended }
+
+// Close ends the context, and stops renewing the lease.
+func (l *Lease) Close() {
+	l.end(nil)
+	l.mu.Lock()
+	l.isClosed = true
+	l.renewal.Stop()
+	if l.expiry != nil {
+		l.expiry.Stop()
+	}
+	l.mu.Unlock()
+	l.busy <- struct{}{} // waits for a renewal that is under way, whose context has ended
+	l.stall.Load().leave(l)
+}
+
+// An urgency is a context value, because it has to cross the drivers of other modules.
+type urgency struct {
+	isUrgent bool
+	renewal  *Lease // the lease that the request renews, or nil: see [Stall]
+}
+
+type urgencyKey struct{}
+
+func urgencyOf(ctx context.Context) urgency {
+	u, _ := ctx.Value(urgencyKey{}).(urgency)
+	return u
+}
+
+// Urgent returns the context for short requests that running handlers depend on, such as the renewal of a lease. A
+// store does not let them queue behind the handlers' own transactions.
+func Urgent(ctx context.Context) context.Context {
+	return context.WithValue(ctx, urgencyKey{}, urgency{isUrgent: true})
+}
+
+// NotUrgent undoes [Urgent], for a request that would hold up other urgent ones.
+func NotUrgent(ctx context.Context) context.Context {
+	return context.WithValue(ctx, urgencyKey{}, urgency{})
+}
+
+// IsUrgent reports whether the context comes from [Urgent].
+func IsUrgent(ctx context.Context) bool { return urgencyOf(ctx).isUrgent }
+
+const (
+	catchUpTime = time.Second           // how long other writers wait for late renewals, at most
+	stallPoll   = 50 * time.Millisecond // how often a lease looks whether a stall is over
+)
+
+// A Stall keeps leases alive while a user's transaction in this process holds the only write lock
+// of a database. They can't be renewed meanwhile, but nobody can take them over either. After the
+// transaction, their renewals go before other writers. The zero value is ready to use.
+type Stall struct {
+	mu       sync.Mutex
+	began    time.Time       // when the last transaction got the lock
+	locked   bool            // it still has the lock
+	renewing map[*Lease]bool // leases that try to write their renewal
+	late     map[*Lease]bool // those of them that the last transaction has held up
+	caughtUp chan struct{}   // closed when late becomes empty
+	deadline time.Time       // for the late ones
+}
+
+// Join is called for each request that wants the write lock. It ignores all but renewals.
+func (s *Stall) Join(ctx context.Context) {
+	l := urgencyOf(ctx).renewal
+	if l == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if ctx.Err() != nil {
+		return // the attempt is over, so nobody would call leave
+	}
+	if s.renewing == nil {
+		s.renewing = map[*Lease]bool{}
+	}
+	s.renewing[l] = true
+	l.stall.Store(s)
+	l.joined.Store(true)
+}
+
+// leave says that a lease no longer waits for the lock. s can be nil.
+func (s *Stall) leave(l *Lease) {
+	if s == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.renewing, l)
+	if s.late[l] && len(s.late) == 1 {
+		close(s.caughtUp)
+	}
+	delete(s.late, l)
+}
+
+// Begin says that a user's transaction has got the write lock.
+func (s *Stall) Begin() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.began = time.Now()
+	s.locked = true
+}
+
+// End says that the write lock is free. It does nothing without a [Stall.Begin] before.
+func (s *Stall) End() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.locked && len(s.renewing) > 0 {
+		s.late = maps.Clone(s.renewing)
+		s.caughtUp = make(chan struct{})
+		s.deadline = time.Now().Add(catchUpTime)
+	}
+	s.locked = false
+}
+
+// AwaitRenewals waits for the renewals that the last transaction has held up, at most a second.
+// A claim that went first would take over their leases.
+func (s *Stall) AwaitRenewals(ctx context.Context) {
+	s.mu.Lock()
+	anyLate := len(s.late) > 0
+	caughtUp := s.caughtUp
+	deadline := s.deadline
+	s.mu.Unlock()
+	if !anyLate {
+		return
+	}
+	select {
+	case <-caughtUp:
+	case <-timer.After(time.Until(deadline)):
+	case <-ctx.Done():
+	}
+}
+
+// protects reports whether the stall holds up the renewal of a lease, and has begun before its
+// expiry. s can be nil.
+func (s *Stall) protects(l *Lease, expiry time.Time) bool {
+	if s == nil {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	catchingUp := s.late[l] && time.Now().Before(s.deadline)
+	return s.renewing[l] && s.began.Before(expiry) && (s.locked || catchingUp)
 }

@@ -2,11 +2,49 @@ package rules
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/countersign/countersign/occurrence"
 )
+
+// DecideClaim picks at most so many occurrences, by priority. Within a priority the queues take turns, with one
+// occurrence each, and the occurrences of a queue go in the order of [Candidate.Compare], but see [Lane].KindTurn.
+// It passes over what its
+// trigger, its named limits or its order key do not allow now. If it quarantines one with an order key, it stops, because the next one with
+// that key must be looked up: carry out the picks, and call it again. If all lanes are in one queue, pass the last pick as after.
+func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
+	queues := candidatesByQueue(lanes, after)
+	for len(queues) > 0 {
+		// One round: each queue with the highest priority goes on until it has a pick.
+		priority := slices.MaxFunc(queues, func(a, b *rotation) int { return cmp.Compare(a.priority(), b.priority()) }).priority()
+		for _, queue := range queues {
+			for isServed := false; !isServed && !queue.isEmpty() && queue.priority() == priority; {
+				if most == 0 {
+					return picks
+				}
+				c := queue.pop(priority)
+				c.Quarantine = !c.Lane.isPaused() && c.Attempt >= c.Lane.Settings.AttemptLimit
+				switch {
+				case c.Quarantine && c.OrderKey != "":
+					return append(picks, c)
+				case c.Quarantine:
+					picks = append(picks, c)
+				case c.Lane.allows(c.Candidate):
+					c.Lane.take(c.Candidate)
+					c.Lane.takeNamed(c.Candidate)
+					picks = append(picks, c)
+					queue.sendToBack(c.Lane)
+					most--
+					isServed = true
+				}
+			}
+		}
+		queues = slices.DeleteFunc(queues, (*rotation).isEmpty)
+	}
+	return picks
+}
 
 // A Lane is the work of one trigger in one queue, as far as a claim needs it.
 type Lane struct {
@@ -46,55 +84,6 @@ type Lane struct {
 type Allowance struct {
 	Jobs int // how many can begin now, by its concurrency, its rate and its pause
 }
-
-func isUsedUp(a *Allowance) bool { return a.Jobs <= 0 }
-
-// HasRoom reports whether anything of the lane can be claimed.
-func (l *Lane) HasRoom() bool {
-	return !l.isPaused() && !l.isFull() && !slices.ContainsFunc(l.Limits, isUsedUp)
-}
-
-// HasRoomFor is [Lane.HasRoom] for the candidates with a limit key.
-func (l *Lane) HasRoomFor(limitKey string) bool {
-	return l.HasRoom() && !slices.ContainsFunc(l.KeyLimits[limitKey], isUsedUp)
-}
-
-// takeNamed uses up the room for a candidate in the named limits. A compensation counts once, so this leaves the other lane alone.
-func (l *Lane) takeNamed(c Candidate) {
-	for _, a := range l.Limits {
-		a.Jobs--
-	}
-	for _, a := range l.KeyLimits[c.LimitKey] {
-		a.Jobs--
-	}
-}
-
-func (l *Lane) isPaused() bool {
-	return l != nil && (!l.Settings.Paused.At.IsZero() || l.Compensated.isPaused())
-}
-
-func (l *Lane) isFull() bool {
-	return l != nil && (l.Live >= l.Settings.LiveLeases || !l.hasToken() || l.Compensated.isFull())
-}
-
-func (l *Lane) isKeyLive(key string) bool {
-	return l != nil && (l.LiveKeys[key] || l.Compensated.isKeyLive(key))
-}
-
-// take uses up the room for a candidate.
-func (l *Lane) take(c Candidate) {
-	if l == nil {
-		return
-	}
-	if c.OrderKey != "" {
-		l.LiveKeys[c.OrderKey] = true
-	}
-	l.Live++
-	l.Tokens--
-	l.Compensated.take(c)
-}
-
-func (l *Lane) hasToken() bool { return l.Settings.RateLimit.Count == 0 || l.Tokens > 0 }
 
 // A Candidate can perhaps be claimed.
 type Candidate struct {
@@ -141,47 +130,59 @@ func WithDefaults(s occurrence.Settings) occurrence.Settings {
 	return s
 }
 
-// DecideClaim picks at most so many occurrences, by priority. Within a priority the queues take turns, with one
-// occurrence each, and the occurrences of a queue go in the order of [Candidate.Compare], but see [Lane].KindTurn.
-// It passes over what its
-// trigger, its named limits or its order key do not allow now. If it quarantines one with an order key, it stops, because the next one with
-// that key must be looked up: carry out the picks, and call it again. If all lanes are in one queue, pass the last pick as after.
-func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
-	queues := candidatesByQueue(lanes, after)
-	for len(queues) > 0 {
-		// One round: each queue with the highest priority goes on until it has a pick.
-		priority := slices.MaxFunc(queues, func(a, b *rotation) int { return cmp.Compare(a.priority(), b.priority()) }).priority()
-		for _, queue := range queues {
-			for isServed := false; !isServed && !queue.isEmpty() && queue.priority() == priority; {
-				if most == 0 {
-					return picks
-				}
-				c := queue.pop(priority)
-				c.Quarantine = !c.Lane.isPaused() && c.Attempt >= c.Lane.Settings.AttemptLimit
-				switch {
-				case c.Quarantine && c.OrderKey != "":
-					return append(picks, c)
-				case c.Quarantine:
-					picks = append(picks, c)
-				case c.Lane.allows(c.Candidate):
-					c.Lane.take(c.Candidate)
-					c.Lane.takeNamed(c.Candidate)
-					picks = append(picks, c)
-					queue.sendToBack(c.Lane)
-					most--
-					isServed = true
-				}
-			}
-		}
-		queues = slices.DeleteFunc(queues, (*rotation).isEmpty)
-	}
-	return picks
-}
-
 // allows reports whether a candidate can be claimed now.
 func (l *Lane) allows(c Candidate) bool {
 	waitsForKey := c.OrderKey != "" && (l.isKeyLive(c.OrderKey) || l.FirstOf[c.OrderKey] != c.Number)
 	return l.HasRoomFor(c.LimitKey) && !waitsForKey && (l.Admit == nil || l.Admit(c))
+}
+
+// HasRoomFor is [Lane.HasRoom] for the candidates with a limit key.
+func (l *Lane) HasRoomFor(limitKey string) bool {
+	return l.HasRoom() && !slices.ContainsFunc(l.KeyLimits[limitKey], isUsedUp)
+}
+
+// HasRoom reports whether anything of the lane can be claimed.
+func (l *Lane) HasRoom() bool {
+	return !l.isPaused() && !l.isFull() && !slices.ContainsFunc(l.Limits, isUsedUp)
+}
+
+func isUsedUp(a *Allowance) bool { return a.Jobs <= 0 }
+
+func (l *Lane) isPaused() bool {
+	return l != nil && (!l.Settings.Paused.At.IsZero() || l.Compensated.isPaused())
+}
+
+func (l *Lane) isFull() bool {
+	return l != nil && (l.Live >= l.Settings.LiveLeases || !l.hasToken() || l.Compensated.isFull())
+}
+
+func (l *Lane) hasToken() bool { return l.Settings.RateLimit.Count == 0 || l.Tokens > 0 }
+
+func (l *Lane) isKeyLive(key string) bool {
+	return l != nil && (l.LiveKeys[key] || l.Compensated.isKeyLive(key))
+}
+
+// take uses up the room for a candidate.
+func (l *Lane) take(c Candidate) {
+	if l == nil {
+		return
+	}
+	if c.OrderKey != "" {
+		l.LiveKeys[c.OrderKey] = true
+	}
+	l.Live++
+	l.Tokens--
+	l.Compensated.take(c)
+}
+
+// takeNamed uses up the room for a candidate in the named limits. A compensation counts once, so this leaves the other lane alone.
+func (l *Lane) takeNamed(c Candidate) {
+	for _, a := range l.Limits {
+		a.Jobs--
+	}
+	for _, a := range l.KeyLimits[c.LimitKey] {
+		a.Jobs--
+	}
 }
 
 // Claim leases an item that was picked to a worker.
@@ -239,4 +240,77 @@ func withLostLease(i Item) Item {
 	}
 	i.Failures = i.Failures.WithLostLease(i.Epoch, i.LeaseUntil)
 	return i
+}
+
+// A rotation has the candidates of one queue that [DecideClaim] has not looked at yet.
+type rotation struct {
+	queue int64
+	turn  uint64
+	kinds [][]Pick // the sorted candidates of each [Lane].KindTurn that has any, the next one first
+}
+
+// candidatesByQueue returns the queues that have candidates, in the order of their turns.
+func candidatesByQueue(lanes []*Lane, after *Candidate) []*rotation {
+	byQueue := map[int64]*rotation{}
+	for _, l := range lanes {
+		if byQueue[l.Queue] == nil {
+			byQueue[l.Queue] = &rotation{queue: l.Queue}
+		}
+		byQueue[l.Queue].add(l, after)
+	}
+	queues := slices.SortedFunc(maps.Values(byQueue), func(a, b *rotation) int {
+		return cmp.Or(cmp.Compare(a.turn, b.turn), cmp.Compare(a.queue, b.queue))
+	})
+	for _, r := range queues {
+		slices.SortFunc(r.kinds, func(a, b []Pick) int { return cmp.Compare(a[0].Lane.KindTurn, b[0].Lane.KindTurn) })
+		for _, kind := range r.kinds {
+			slices.SortFunc(kind, func(a, b Pick) int { return a.Compare(b.Candidate) })
+		}
+	}
+	return slices.DeleteFunc(queues, (*rotation).isEmpty)
+}
+
+func (r *rotation) add(l *Lane, after *Candidate) {
+	r.turn = max(r.turn, l.Turn)
+	picks := make([]Pick, 0, len(l.Candidates))
+	for _, c := range l.Candidates {
+		if after == nil || c.Compare(*after) > 0 {
+			picks = append(picks, Pick{Candidate: c, Lane: l})
+		}
+	}
+	if i := r.indexOf(l); i >= 0 {
+		r.kinds[i] = append(r.kinds[i], picks...)
+	} else if len(picks) > 0 {
+		r.kinds = append(r.kinds, picks)
+	}
+}
+
+func (r *rotation) indexOf(l *Lane) int {
+	return slices.IndexFunc(r.kinds, func(kind []Pick) bool { return kind[0].Lane.KindTurn == l.KindTurn })
+}
+
+func (r *rotation) isEmpty() bool { return len(r.kinds) == 0 }
+
+// priority returns the highest that is left.
+func (r *rotation) priority() int {
+	return slices.MaxFunc(r.kinds, func(a, b []Pick) int { return cmp.Compare(a[0].Priority, b[0].Priority) })[0].Priority
+}
+
+// pop removes the next candidate with the highest priority.
+func (r *rotation) pop(priority int) Pick {
+	i := slices.IndexFunc(r.kinds, func(kind []Pick) bool { return kind[0].Priority == priority })
+	next := r.kinds[i][0]
+	r.kinds[i] = r.kinds[i][1:]
+	if len(r.kinds[i]) == 0 {
+		r.kinds = slices.Delete(r.kinds, i, i+1)
+	}
+	return next
+}
+
+// sendToBack follows a pick from a lane.
+func (r *rotation) sendToBack(l *Lane) {
+	if i := r.indexOf(l); i >= 0 {
+		served := r.kinds[i]
+		r.kinds = append(slices.Delete(r.kinds, i, i+1), served)
+	}
 }

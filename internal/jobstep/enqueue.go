@@ -9,18 +9,6 @@ import (
 	"github.com/countersign/countersign/internal/datasubject"
 )
 
-// TaskKey is the key of a worker's task in the context of its handler.
-type TaskKey struct{}
-
-// RunningJob returns the id of the job whose handler has got the context, or "".
-func RunningJob(ctx context.Context) string {
-	task, ok := ctx.Value(TaskKey{}).(interface{ JobID() string })
-	if !ok {
-		return ""
-	}
-	return task.JobID()
-}
-
 // QueueOfCall returns the queue of a call for a kind of job or flow. named is the scope that the call names, or zero.
 // Only a kind with PerTenant takes the tenant of ctx, and never falls back on the default queue.
 func QueueOfCall(
@@ -39,4 +27,25 @@ func QueueOfCall(
 	}
 	tenant, err := countersign.TenantOf(ctx)
 	return tenant.Scope(), err
+}
+
+// LimitKey returns the limit key of a typed job or a flow: the explicit one, or else what the function of its kind makes of the
+// payload. keyOf can be nil, and p points to the payload.
+func LimitKey(explicit string, keyOf func(p any) string, p any) (key string, err error) {
+	if explicit != "" || keyOf == nil {
+		return explicit, nil
+	}
+	defer func() {
+		if panicked := recover(); panicked != nil {
+			err = &countersign.MalformedError{Field: "limit key", Reason: fmt.Sprintf("is unknown, because the function of WithLimitKey has panicked: %v", panicked)}
+		}
+	}()
+	key = keyOf(p)
+	if key == "" {
+		return "", nil
+	}
+	if err := countersign.CheckIdentity("limit key", key); err != nil {
+		return "", fmt.Errorf("the function of WithLimitKey: %w", err)
+	}
+	return key, nil
 }

@@ -1,0 +1,482 @@
+package occurrence
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/digest"
+	"github.com/countersign/countersign/internal/guarded"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/meta"
+	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/valid"
+	"github.com/countersign/countersign/trigger"
+)
+
+// RecordOptions are the options of [Job.Record]. The zero value enqueues a new job that is due at once.
+type RecordOptions struct {
+	// ID makes the job unique for ever: enqueueing it again changes nothing, even after it has ended. With
+	// another payload, that is an [*IDConflictError]. [Job.Ref] finds the job by this id.
+	// If it is empty, each call enqueues a new job, which retention deletes completely. Such a job gets another
+	// idempotency key if its request is repeated after a restore, even with a UniqueKey. So set ID if it moves money.
+	ID string
+
+	// UniqueKey makes the job unique while it waits for its first attempt: enqueueing another one with this
+	// key changes nothing, whatever its payload and time. The waiting job then begins only after your
+	// transaction has ended, so it sees your rows. Once it has begun, the key is free. If a waiting job
+	// stands in for yours, your ID is not stored. [Job.Find] finds the latest job by this key.
+	UniqueKey string
+	// UntilEnded keeps the UniqueKey taken while the other job runs or waits for a retry, and while a flow sleeps or is
+	// held. It is free once that job is completed, quarantined or cancelled. A job that has begun may not see your
+	// rows, and one that enqueues its own key is its own duplicate. Set it in all calls for that key. It can't go with
+	// Replace.
+	UntilEnded bool
+	// Replace cancels the waiting job with the UniqueKey, and records this one. With a Delay, that debounces. Without
+	// Delay and At, this job keeps the place of the other one in the queue and in their OrderKey.
+	Replace bool
+	// MaxDelay limits the debouncing of Replace: this job is due no later than MaxDelay after the first of the records that it
+	// stands for, by the store's clock. So a steady stream of records can't postpone the work for ever. If that time has passed
+	// already, its priority is raised by one, so that it does not go to the end of a backlog again. Once a job has begun or was
+	// cancelled, the next record starts a new wait. 0 is no limit.
+	MaxDelay time.Duration
+
+	Delay time.Duration // until it is due, by the store's clock
+	At    time.Time     // when it is due; an alternative to Delay
+
+	// LimitKey is the job's key in a limit per key, such as the host that it calls: see [LimitOptions]. Within a kind, a queue and a
+	// priority, keys take turns. The default is that of [Job.WithLimitKey].
+	LimitKey string
+
+	// DataSubject replaces that of the context: see [countersign.WithDataSubject]. A job with a UniqueKey inherits
+	// the context's only if the key names it, and an erasure then waits for the job. Set this to have it cancelled.
+	DataSubject string
+
+	Priority int               // as in [Record]
+	OrderKey string            // as in [Record]
+	Scope    countersign.Scope // its queue; the default is [countersign.DefaultScope], but see [JobOptions].PerTenant
+}
+
+// A Recorder is a backend, or a transaction of one.
+type Recorder interface {
+	Queue
+	trigger.Store
+}
+
+// Record enqueues a job. In a transaction, workers see it only after the commit. o can be nil. The result's
+// AlreadyRecorded is false if the job is new. If the trigger is not registered, it is registered with a
+// schema that accepts any payload.
+//
+// If a [Worker] on the same store has a free slot, the job can be stored with its lease, and is then [InProgress] from
+// the beginning: see "When a job starts" in the package's documentation.
+//
+// In a handler's transaction on a server, a job without an ID is checked against the cached schema of its kind. If that or the
+// queue has changed, the handler runs again.
+//
+// The errors are those of [Client.Record]. If you call it again after an [*UnknownOutcomeError], only an ID
+// prevents a second job.
+func (j *Job[Payload]) Record(ctx context.Context, tx Recorder, p Payload, o *RecordOptions) (Recorded, error) {
+	return j.untyped().record(ctx, tx, &p, o)
+}
+
+func (j untypedJob) record(ctx context.Context, tx Recorder, p any, o *RecordOptions) (Recorded, error) {
+	if err := j.checkCall(ctx, tx); err != nil {
+		return Recorded{}, err
+	}
+	if o == nil {
+		o = &RecordOptions{}
+	}
+	record, err := j.newRecord(p, o)
+	if err != nil {
+		return Recorded{}, err
+	}
+	scope, err := j.queueOfCall(ctx, o.Scope)
+	if err != nil {
+		return Recorded{}, err
+	}
+	client := Client{queue: tx, scope: scope}
+	recorded, err := client.Record(ctx, record)
+	if _, isUnknown := errors.AsType[*UnknownTriggerError](err); isUnknown {
+		if err := registerForAny(ctx, tx, client.scope.EventStore, j.trigger); err != nil {
+			return Recorded{}, err
+		}
+		recorded, err = client.Record(ctx, record)
+	}
+	if o.ID == "" && recorded.AlreadyRecorded { // by this call, if a reply was lost
+		recorded.AlreadyRecorded = recorded.ID != ID(client.scope, j.trigger, record.IdempotencyID)
+	}
+	return recorded, err
+}
+
+// newRecord returns the record of a job. It makes up an id if the options have none.
+func (j untypedJob) newRecord(p any, o *RecordOptions) (Record, error) {
+	text, err := encodePayload(p)
+	if err != nil {
+		return Record{}, err
+	}
+	limitKey, err := jobstep.LimitKey(o.LimitKey, j.keyOf, p)
+	if err != nil {
+		return Record{}, err
+	}
+	record := Record{
+		Trigger: j.trigger, IdempotencyID: o.ID, Payload: text, NotBefore: o.At, Delay: o.Delay,
+		Priority: o.Priority, OrderKey: o.OrderKey, LimitKey: limitKey, DataSubject: o.DataSubject,
+		UniqueKey: o.UniqueKey, UntilEnded: o.UntilEnded, Replace: o.Replace, MaxDelay: o.MaxDelay,
+	}
+	if o.ID == "" {
+		record.IdempotencyID = rand.Text()
+		record.HasRandomID = guarded.FlagIf(true)
+	}
+	return record, nil
+}
+
+func encodePayload(p any) ([]byte, error) {
+	text, err := json.Marshal(p)
+	if err != nil {
+		return nil, &countersign.MalformedError{Field: "payload", Reason: "can't be encoded as JSON: " + err.Error()}
+	}
+	return text, nil
+}
+
+// queueOfCall returns the queue of a call for the kind, after [untypedJob.checkCall]. named is the call's Scope.
+func (j untypedJob) queueOfCall(ctx context.Context, named countersign.Scope) (countersign.Scope, error) {
+	return jobstep.QueueOfCall(ctx, j.trigger, j.options.PerTenant, named)
+}
+
+// queueOf returns the queue that the scope of a request names.
+func queueOf(s countersign.Scope) countersign.Scope { return cmp.Or(s, countersign.DefaultScope()) }
+
+// checkQueue returns the first error in a scope that must be one queue.
+func checkQueue(s countersign.Scope) error { return queueOf(s).Check() }
+
+var errNoQueue = &countersign.MalformedError{Field: "queue", Reason: "is nil"}
+
+// repeats is how often a request of unknown outcome is sent again.
+const repeats = 3
+
+// A Client records work in one queue. It is safe for concurrent use.
+type Client struct {
+	queue Queue
+	scope countersign.Scope
+}
+
+// NewClient returns a client of a queue. q is a backend, or a transaction of one. The zero scope is
+// [countersign.DefaultScope]. If the scope is malformed, the first call returns the error.
+func NewClient(q Queue, scope countersign.Scope) *Client {
+	return &Client{queue: q, scope: queueOf(scope)}
+}
+
+// In returns a client of the same queue that works in a transaction.
+func (c *Client) In(tx Queue) *Client {
+	if c == nil {
+		return &Client{queue: tx}
+	}
+	return &Client{queue: tx, scope: c.scope}
+}
+
+// Record adds an occurrence to the queue. If it returns no error, the occurrence is durable. In a
+// transaction, it is durable after the commit. If it was enqueued before, AlreadyRecorded is set. After
+// an [*UnknownOutcomeError], call Record again. The trigger must be registered.
+func (c *Client) Record(ctx context.Context, r Record) (Recorded, error) {
+	all, err := c.RecordAll(ctx, r)
+	if err != nil {
+		return Recorded{}, err
+	}
+	if all[0].Err != nil {
+		return Recorded{}, all[0].Err
+	}
+	return all[0], nil
+}
+
+// RecordAll adds several occurrences to the queue. It does not register a new kind. Check Err of each result.
+func (c *Client) RecordAll(ctx context.Context, records ...Record) ([]Recorded, error) {
+	if c == nil || c.queue == nil {
+		return nil, errNoQueue
+	}
+	if ctx == nil {
+		return nil, &countersign.MalformedError{Field: "context", Reason: "is nil"}
+	}
+	return c.send(ctx, RecordOccurrences{Scope: c.scope, Records: records})
+}
+
+// send makes a request, and repeats it while its outcome is unknown.
+func (c *Client) send(ctx context.Context, req RecordOccurrences) ([]Recorded, error) {
+	return repeat.WhileUnknown(ctx, repeats, func() ([]Recorded, error) {
+		return c.queue.RecordOccurrences(ctx, req)
+	})
+}
+
+func repeatWhileUnknown(ctx context.Context, send func() error) error {
+	_, err := repeat.WhileUnknown(ctx, repeats, func() (struct{}, error) { return struct{}{}, send() })
+	return err
+}
+
+// registerForAny registers a trigger with a schema that accepts any payload.
+// If another process has registered it meanwhile, that schema stays.
+func registerForAny(ctx context.Context, s trigger.Store, eventStore, triggerID string) error {
+	_, err := s.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: eventStore, KeepExisting: true, Triggers: []trigger.Trigger{{ID: triggerID, Schema: []byte("true")}}})
+	return err
+}
+
+// A Record is work to be recorded.
+type Record struct {
+	Trigger       string
+	IdempotencyID string // your id: the same trigger and id is the same occurrence
+	Payload       []byte // one JSON value that matches the trigger's schema, at most MaxPayloadBytes
+
+	Kind      Kind      // the default is Application
+	NotBefore time.Time // when it can be claimed first; the default is at once
+	Priority  int       // higher ones are claimed first; the default is 0. Many urgent occurrences can keep all others waiting
+	// Occurrences with the same trigger and OrderKey are handled one after another, in the order of
+	// recording. Each waits until the one before is completed, quarantined or cancelled. Empty means no
+	// order.
+	OrderKey string
+
+	// Delay is an alternative to NotBefore. It counts from the store's time.
+	Delay time.Duration `json:",omitzero"`
+
+	// UniqueKey makes the record a duplicate of another occurrence with the same trigger and key, while
+	// that waits for its first attempt. Then the result has the id of the other one, which does not begin
+	// before this transaction has ended. Empty means no such key.
+	UniqueKey string `json:",omitzero"`
+	// Replace cancels that other occurrence instead, and records this one.
+	Replace bool `json:",omitzero"`
+	// MaxDelay limits how long replacements postpone the work: see [RecordOptions]. It requires Replace. 0 is no limit.
+	MaxDelay time.Duration `json:",omitzero"`
+
+	// LimitKey is its key in a limit per key: see [RecordOptions].
+	LimitKey string `json:",omitzero"`
+
+	// DataSubject replaces that of the context: see [RecordOptions].
+	DataSubject string `json:",omitzero"`
+
+	// UntilEnded makes the record a duplicate of the latest occurrence with its UniqueKey for as long as that is waiting or in
+	// progress: see [RecordOptions].
+	UntilEnded bool `json:",omitzero"`
+
+	// HasRandomID is set by [Job.Record] if it has made the IdempotencyID up. The store need not look for such an id to
+	// know that it is new, and retention need not keep it. It has no effect on an id of another form.
+	HasRandomID guarded.Flag `json:"-"`
+
+	// Meta replaces the values of [countersign.WithMeta] in the context. A server sets it for its remote caller. An
+	// adapter may ignore it.
+	Meta meta.Values `json:"-"`
+}
+
+// Check returns the first error in the record: a [*countersign.MalformedError], a
+// [*countersign.LimitError], or a [*PayloadInvalidError] if the payload is not JSON with one clear
+// meaning. It does not know the trigger's schema.
+func (r Record) Check() error {
+	if strings.HasPrefix(r.IdempotencyID, "schedule/") {
+		return &countersign.MalformedError{Field: "idempotency id", Reason: `begins with "schedule/", as only those of schedules do`}
+	}
+	return r.check()
+}
+
+// CheckTick is Check for the tick of a schedule. A store uses it for what [Schedule].Tick returns.
+func (r Record) CheckTick() error {
+	r.Kind = Application
+	return r.check()
+}
+
+func (r Record) check() error {
+	if err := countersign.CheckIdentity("trigger", r.Trigger); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentity("idempotency id", r.IdempotencyID); err != nil {
+		return err
+	}
+	switch cmp.Or(r.Kind, Application) {
+	case Application, Startup, Shutdown:
+	default:
+		return &countersign.MalformedError{Field: "kind", Reason: "is none of application, startup and shutdown"}
+	}
+	if r.Priority < -MaxPriority || r.Priority > MaxPriority {
+		return &countersign.MalformedError{Field: "priority", Reason: "is not between -1000000 and 1000000"}
+	}
+	if err := countersign.CheckIdentity("order key", cmp.Or(r.OrderKey, "-")); err != nil {
+		return err
+	}
+	if err := valid.Time("not before", r.NotBefore); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentity("unique key", cmp.Or(r.UniqueKey, "-")); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentity("limit key", cmp.Or(r.LimitKey, "-")); err != nil {
+		return err
+	}
+	switch {
+	case r.Delay != 0 && !r.NotBefore.IsZero():
+		return &countersign.MalformedError{Field: "record", Reason: "has both a delay and a time"}
+	case r.Replace && r.UniqueKey == "":
+		return &countersign.MalformedError{Field: "record", Reason: "is to replace another one, and has no unique key"}
+	case r.UntilEnded && r.UniqueKey == "":
+		return &countersign.MalformedError{Field: "record", Reason: "has UntilEnded, and no UniqueKey for it"}
+	case r.UntilEnded && r.Replace:
+		return &countersign.MalformedError{Field: "record", Reason: "has both UntilEnded and Replace, but a job that has begun can't be replaced"}
+	case r.MaxDelay < 0:
+		return &countersign.MalformedError{Field: "record's MaxDelay", Reason: "is negative"}
+	case r.MaxDelay > 0 && r.MaxDelay < time.Millisecond:
+		return &countersign.MalformedError{Field: "record's MaxDelay", Reason: "is less than a millisecond: give it a unit, as in 10 * time.Minute"}
+	case r.MaxDelay > 0 && !r.Replace:
+		return &countersign.MalformedError{Field: "record", Reason: "has a MaxDelay, which only limits debouncing: set UniqueKey and Replace too, or leave it out"}
+	}
+	return r.checkPayload()
+}
+
+func (r Record) checkPayload() error {
+	if n := len(r.Payload); n > MaxPayloadBytes {
+		return &countersign.LimitError{Field: "payload", Unit: "bytes", Limit: MaxPayloadBytes, Actual: int64(n)}
+	}
+	var tree jsonvalue.Tree
+	if err := tree.Parse(r.Payload, jsonvalue.Limits{}); err != nil {
+		return &PayloadInvalidError{Trigger: r.Trigger, IdempotencyID: r.IdempotencyID, Violations: []Violation{{Message: "it is not JSON: " + err.Error()}}}
+	}
+	const most = 100
+	var violations []Violation
+	for _, a := range tree.Ambiguities(most) {
+		violations = append(violations, Violation{Pointer: a.Pointer, Message: a.Reason})
+	}
+	if violations != nil {
+		return &PayloadInvalidError{Trigger: r.Trigger, IdempotencyID: r.IdempotencyID, Violations: violations}
+	}
+	return nil
+}
+
+// RecordOccurrences is the request of [Queue.RecordOccurrences].
+type RecordOccurrences struct {
+	Scope   countersign.Scope
+	Records []Record
+
+	// IsBulk raises the limits of the request from [MaxRecords] records and 12 MiB of payloads to 10,000 and 32 MiB.
+	// [Job.RecordAll] sets it for the stores that are built on package engine. Others may ignore it.
+	IsBulk bool `json:",omitzero"`
+
+	// Trace is stored with the jobs, in place of the trace that the store's telemetry finds in the context. A server
+	// sets it for its remote caller. An adapter may ignore it.
+	Trace string `json:"-"`
+}
+
+// Check returns the first error in the scope, and in the number and size of the records. Each record
+// is checked by itself.
+func (r RecordOccurrences) Check() error {
+	if err := checkQueue(r.Scope); err != nil {
+		return err
+	}
+	if err := valid.Text("trace", r.Trace, countersign.MaxTraceBytes); err != nil {
+		return err
+	}
+	size := 0
+	for _, record := range r.Records {
+		size += len(record.Payload)
+	}
+	maxCount, maxBytes := MaxRecords, maxRecordBytes
+	if r.IsBulk {
+		maxCount, maxBytes = maxBulkRecords, maxBulkBytes
+	}
+	switch n := len(r.Records); {
+	case n > maxCount:
+		return &countersign.LimitError{Field: "records", Unit: "items", Limit: int64(maxCount), Actual: int64(n)}
+	case n > 1 && size > maxBytes:
+		return &countersign.LimitError{Field: "payloads", Unit: "bytes", Limit: int64(maxBytes), Actual: int64(size)}
+	}
+	return nil
+}
+
+// A Recorded is the result of one [Record]: the occurrence's id, or an error.
+type Recorded struct {
+	ID              string
+	AlreadyRecorded bool // it was recorded before with the same payload, or another job holds its unique key
+	// Err is an [*UnknownTriggerError], an [*IDConflictError], a [*PayloadInvalidError], or an error
+	// of the record's form.
+	Err error
+	// Settlement tells whether the transaction has committed. It is nil if the occurrence is
+	// already durable.
+	Settlement *countersign.Settlement
+}
+
+// AckSafe reports whether the occurrence is known to be durable. Inside a transaction it returns
+// false until that has committed.
+func (r Recorded) AckSafe() bool { return r.ID != "" && r.Err == nil && r.Settlement.Settled() }
+
+const idTag = "countersign/occurrence/v1"
+
+// ID returns the id of an occurrence. It is a SHA-256 of the scope, the trigger and your own id,
+// in hexadecimal digits. So you know the id before the occurrence is recorded. The zero scope is [countersign.DefaultScope].
+func ID(scope countersign.Scope, trigger, idempotencyID string) string {
+	scope = queueOf(scope)
+	kind := "namespace"
+	if scope.Application {
+		kind = "application"
+	}
+	return digest.Of(idTag, scope.EventStore, kind, scope.Namespace, trigger, idempotencyID)
+}
+
+// RecordFollowUp enqueues an occurrence in a transaction. Workers see it only after the commit. payload
+// is encoded as JSON. If the same trigger and id were enqueued before, nothing changes, even if that job has
+// ended. If the payload was different, the error is an [*IDConflictError].
+//
+// The work is in the queue [countersign.DefaultScope], like that of a worker that is given no scope. If
+// the trigger is not registered, it is registered with the schema `true`, which accepts any payload. For
+// another queue or more options, or to learn whether the job is new, use [Job.Record].
+func RecordFollowUp(ctx context.Context, tx interface {
+	Queue
+	trigger.Store
+}, triggerID, id string, payload any) error {
+	if tx == nil {
+		return errNoQueue
+	}
+	text, err := encodePayload(payload)
+	if err != nil {
+		return err
+	}
+	scope := countersign.DefaultScope()
+	req := RecordOccurrences{Scope: scope, Records: []Record{{Trigger: triggerID, IdempotencyID: id, Payload: text}}}
+	for {
+		recorded, err := tx.RecordOccurrences(ctx, req)
+		if err != nil {
+			return err
+		}
+		if _, unknown := errors.AsType[*UnknownTriggerError](recorded[0].Err); !unknown {
+			return recorded[0].Err
+		}
+		if err := registerForAny(ctx, tx, scope.EventStore, triggerID); err != nil {
+			return err
+		}
+	}
+}
+
+// RecordStartup enqueues an occurrence that says that a process has started. process identifies this
+// start, for example with a random string. payload is encoded as JSON.
+func (c *Client) RecordStartup(ctx context.Context, trigger, process string, payload any) (Recorded, error) {
+	return c.recordLife(ctx, trigger, process, Startup, payload)
+}
+
+// RecordShutdown records that a process is about to stop. A process that is killed can't call it, so do
+// not rely on it for cleanup.
+func (c *Client) RecordShutdown(ctx context.Context, trigger, process string, payload any) (Recorded, error) {
+	return c.recordLife(ctx, trigger, process, Shutdown, payload)
+}
+
+func (c *Client) recordLife(ctx context.Context, trigger, process string, kind Kind, payload any) (Recorded, error) {
+	text, err := encodePayload(payload)
+	if err != nil {
+		return Recorded{}, err
+	}
+	return c.Record(ctx, Record{Trigger: trigger, IdempotencyID: string(kind) + "/" + process, Kind: kind, Payload: text})
+}
+
+// Read returns an occurrence by your own id, with the receipts of its effects.
+func (c *Client) Read(ctx context.Context, trigger, idempotencyID string) (Occurrence, error) {
+	if c == nil || c.queue == nil {
+		return Occurrence{}, errNoQueue
+	}
+	return c.queue.ReadOccurrence(ctx, ReadOccurrence{Scope: c.scope, ID: ID(c.scope, trigger, idempotencyID)})
+}
