@@ -4,8 +4,9 @@ import (
 	"context"
 
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/checkpoints"
 	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/handlertx"
@@ -18,13 +19,15 @@ import (
 	"github.com/countersign/countersign/internal/savepoint"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/answers"
 	"github.com/countersign/countersign/store/engine/internal/backfill"
-	"github.com/countersign/countersign/store/engine/internal/inspector"
+	"github.com/countersign/countersign/store/engine/internal/events"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
+	"github.com/countersign/countersign/store/engine/internal/projections"
 	"github.com/countersign/countersign/store/engine/internal/prune"
 	"github.com/countersign/countersign/store/engine/internal/seal"
 )
@@ -44,6 +47,11 @@ var (
 	_ runner.NewJobs = (*storePort)(nil)
 )
 
+var (
+	_ checkpoints.Port = (*storePort)(nil)
+	_ checkpoints.Port = (*txPort)(nil)
+)
+
 // carrier keeps the embedded field unexported.
 type carrier = port.Carrier
 
@@ -54,12 +62,24 @@ type storePort struct {
 	connections int // see [Options]
 }
 
-func (p *storePort) Engine() any                   { return p.store }
-func (p *storePort) Connections() int              { return p.connections }
-func (p *storePort) Workers() registry.Workers     { return jobs.Workers(p.queues) }
+func (p *storePort) Engine() any { return p.store }
+
+func (p *storePort) Connections() int { return p.connections }
+
+func (p *storePort) Workers() registry.Workers { return jobs.Workers(p.queues) }
+
 func (p *storePort) Processes() registry.Processes { return p.store.base.reporter }
-func (*storePort) IsTx() bool                      { return false }
-func (*storePort) Savepoints() *savepoint.Stack    { return nil }
+
+func (*storePort) IsTx() bool { return false }
+
+func (*storePort) Savepoints() *savepoint.Stack { return nil }
+
+// IsRemote reports whether the database is a server, on which the pages of read models can take longer: see
+// runner.NewPageSizer.
+func (p *storePort) IsRemote() bool { return p.store.base.handle.Remote }
+
+// Checkpoints implements [checkpoints.Port].
+func (p *storePort) Checkpoints() checkpoints.Store { return projections.Batches(p.store.Projections) }
 
 // HasPartitions implements [port.Setup].
 func (p *storePort) HasPartitions() bool { return p.store.base.handle.Partition != nil }
@@ -109,11 +129,16 @@ type txPort struct {
 	isRemote   bool // the database is on a server
 }
 
-func (p *txPort) Engine() any                  { return p.tx }
-func (*txPort) Connections() int               { return 0 }
-func (*txPort) Workers() registry.Workers      { return nil }
-func (*txPort) Processes() registry.Processes  { return nil }
-func (*txPort) IsTx() bool                     { return true }
+func (p *txPort) Engine() any { return p.tx }
+
+func (*txPort) Connections() int { return 0 }
+
+func (*txPort) Workers() registry.Workers { return nil }
+
+func (*txPort) Processes() registry.Processes { return nil }
+
+func (*txPort) IsTx() bool { return true }
+
 func (p *txPort) Savepoints() *savepoint.Stack { return p.savepoints }
 
 // Leases is for [handlertx.LeasesOf].
@@ -130,6 +155,14 @@ func (p *txPort) PrepareAdmission(ctx context.Context, req ack.AdmitDelivery) (l
 		return p.ledger.AdmitDelivery, nil
 	}
 	return ledger.PrepareAdmission(ctx, p.ledger, req)
+}
+
+// Checkpoints implements [checkpoints.Port].
+func (p *txPort) Checkpoints() checkpoints.Store { return projections.Batches(p.tx.Projections) }
+
+// DeferCursor implements the interface cursorDeferrer of package eventlog.
+func (p *txPort) DeferCursor(ctx context.Context, known eventlog.ObserverState, event uint64) (bool, error) {
+	return events.DeferCursor(ctx, p.tx.Events, known, event)
 }
 
 // operations are the same for a store and a transaction.
@@ -153,33 +186,24 @@ func (o *operations) Schedules() jobhost.Schedules { return jobs.Schedules(o.que
 
 func (o *operations) Letters() deadletter.Store { return ledger.Letters(o.ledger) }
 
-func (o *operations) NewReader() inspect.Reader { return inspector.New(o.db, o.sealer) }
-
-// ListSent implements [inspect.Port].
-func (o *operations) ListSent(ctx context.Context) ([]inspect.Effect, error) {
-	return inspector.ListSent(ctx, o.db)
-}
-
 func (o *operations) ListHandlers(ctx context.Context, prefix string) ([]string, error) {
 	return answers.ListHandlers(ctx, o.db, prefix)
 }
 
-func (o *operations) ErasePartition(ctx context.Context, key eventlog.ObserverKey, source string, act audit.Act) error {
-	return inspector.ErasePartition(ctx, o.db, key, source, act)
+// DeferCheckpoint implements [checkpoints.Port].
+func (o *operations) DeferCheckpoint(
+	ctx context.Context, name string, fence uint64, read *checkpoints.Backlog, next proof.Checkpoint,
+) (bool, error) {
+	return projections.DeferCheckpoint(ctx, o.db, name, fence, read, next)
 }
 
-func (o *operations) EraseOutboxMessage(ctx context.Context, owner, id string, act audit.Act) (found bool, err error) {
-	return outbox.EraseMessage(ctx, o.db, owner, id, act)
+// ReadUnlistedOwners implements [checkpoints.Port].
+func (o *operations) ReadUnlistedOwners(ctx context.Context) ([]string, error) {
+	return projections.ReadUnlistedOwners(ctx, o.db)
 }
 
-func (o *operations) ChangeNamedLimit(ctx context.Context, req inspect.ChangeNamedLimit) (found bool, err error) {
-	return jobs.ChangeNamedLimit(ctx, o.queues, req)
-}
-
-func (o *operations) CountBehind(ctx context.Context, effects []inspect.Effect) ([]inspect.Behind, error) {
-	return outbox.CountBehind(ctx, o.db, effects)
-}
-
-func (o *operations) LowerPruneMarks(ctx context.Context, req inspect.LowerPruneMarks) ([]inspect.PruneMark, error) {
-	return prune.LowerMarks(ctx, o.db, req)
+// SettleManyEffects lets a relay settle many owners in one transaction: see [outbox.SettleMany]. Package port
+// can't name its types, so package relay declares the method itself.
+func (o *operations) SettleManyEffects(ctx context.Context, all []relay.SettleEffects, given [][]relay.Publication) ([]error, error) {
+	return outbox.SettleMany(ctx, o.relays, all, given)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/events"
 	"github.com/countersign/countersign/store/engine/internal/inspector/counts"
+	"github.com/countersign/countersign/store/engine/internal/inspector/outcomes"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -106,4 +107,21 @@ func (in *inspector) readSchedules(ctx context.Context, queues []schema.QueueRow
 		byQueue[row.Queue] = append(byQueue[row.Queue], row.Status())
 	}
 	return byQueue, nil
+}
+
+// CountOutcomes implements [inspect.Reader].
+func (in *inspector) CountOutcomes(ctx context.Context, req inspect.CountOutcomes) (inspect.OutcomeReport, error) {
+	if _, err := in.keysOf(ctx, nil); err != nil { // it reads all queues
+		return inspect.OutcomeReport{}, err
+	}
+	return outcomes.Count(ctx, in.db, in.keys, req)
+}
+
+// FindFailureStreaks implements [inspect.Reader].
+func (in *inspector) FindFailureStreaks(ctx context.Context, scopes []countersign.Scope, length int) ([]inspect.FailureStreak, error) {
+	triggers, err := in.triggersOf(ctx, inspect.ListJobs{Scopes: scopes, Flows: true})
+	if err != nil {
+		return nil, err
+	}
+	return outcomes.FindStreaks(ctx, in.db, in.scopes, triggers, length)
 }

@@ -101,3 +101,13 @@ func failedOf(owners []schema.OwnerRow) (effects []schema.EffectRow) {
 	}
 	return effects
 }
+
+// NameEffects implements [inspect.Reader].
+func (in *inspector) NameEffects(ctx context.Context, effects []inspect.EffectRef) (map[inspect.EffectRef]string, error) {
+	found, err := outbox.FindEffects(ctx, in.db, effects)
+	kinds := map[inspect.EffectRef]string{}
+	for _, e := range found {
+		kinds[inspect.EffectRef{Owner: e.OwnerRow.ID, ID: e.ID}] = e.Kind
+	}
+	return kinds, err
+}

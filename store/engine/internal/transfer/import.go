@@ -3,9 +3,12 @@ package transfer
 import (
 	"context"
 	"crypto/rand"
+	"fmt"
 	"io"
+	"io/fs"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
@@ -231,4 +234,86 @@ func (r *importRun) finish(ctx context.Context) error {
 		ended.Add(schema.PropertyRow{Name: schema.UnusedIDProperty}) // that of the empty store
 	}
 	return r.write(ctx, properties.Write, ended.Write)
+}
+
+// precheck reads an export to its end and rewinds it, so that one that is cut off, damaged or of a later release closes no store. It
+// does nothing with an export that can be read only once.
+func precheck(ctx context.Context, db driver.Reader, r io.Reader) error {
+	seeker, ok := r.(io.Seeker)
+	if !ok || isStream(r) {
+		return nil
+	}
+	start, err := seeker.Seek(0, io.SeekCurrent)
+	if err != nil {
+		return nil //nolint:nilerr // it is a stream after all
+	}
+	export := newExportReader(r)
+	table, _, err := export.next()
+	if err != nil {
+		return err
+	}
+	if err := checkTarget(ctx, db); err != nil { // now, because the rest can take long
+		return err
+	}
+	for table != nil {
+		if err := store.CheckContext(ctx); err != nil {
+			return err
+		}
+		table, _, err = export.next()
+		if err != nil {
+			return err
+		}
+	}
+	_, err = seeker.Seek(start, io.SeekStart)
+	return err
+}
+
+// isStream reports whether r is a file such as a pipe or a terminal. On some systems, Seek on these succeeds and does nothing.
+func isStream(r io.Reader) bool {
+	file, ok := r.(fs.File)
+	if !ok {
+		return false
+	}
+	info, err := file.Stat()
+	return err != nil || !info.Mode().IsRegular()
+}
+
+// checkTarget refuses a store that has records, unless they are those of an unfinished import.
+func checkTarget(ctx context.Context, db driver.Reader) error {
+	notEmpty := checkEmpty(ctx, db)
+	if notEmpty == nil {
+		return nil
+	}
+	unfinished, err := txn.ReadProperty(ctx, db, schema.PropertyByName, schema.ImportProperty)
+	if err != nil || unfinished != "" {
+		return err
+	}
+	return notEmpty
+}
+
+// The database numbers the rows of new_jobs from 1, and does not learn of the numbers that an import writes. So an import makes them
+// negative. They keep their order, come before all later rows, and can be told from those that programs insert during the import.
+const newJobsShift = 1 << 48
+
+var insertedAtColumn = table.Positions(&schema.NewJobTable.Table, "inserted_at")[0]
+
+// adaptNewJob gives a row of new_jobs the form in which it is imported. It leaves the rows of other tables as they are.
+func adaptNewJob(t *driver.Table, row []any) error {
+	if t != &schema.NewJobTable.Table {
+		return nil
+	}
+	number := row[0].(int64)
+	if number >= newJobsShift || number <= math.MinInt64+newJobsShift {
+		return fmt.Errorf("the number %d in table new_jobs is none that a store gives: let a worker take that row, and export again", number)
+	}
+	row[0] = number - newJobsShift
+	if row[insertedAtColumn] == nil { // it was written past the triggers, and those of the target would refuse or change it
+		row[insertedAtColumn] = time.Now().UnixMicro()
+	}
+	return nil
+}
+
+// isInsertedJob reports whether a row is one of new_jobs that no import has written.
+func isInsertedJob(t *driver.Table, row []any) bool {
+	return t == &schema.NewJobTable.Table && row[0].(int64) >= 0
 }

@@ -1,6 +1,7 @@
 package verify
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -10,9 +11,12 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/trigger"
@@ -268,4 +272,95 @@ func isInPlace(o *schema.OccurrenceRow) bool {
 		return true
 	}
 	return o.At == o.EndedAt.UnixMicro() || o.IsStopping()
+}
+
+const hiddenRemedy = "stop the processes of old releases, and run countersign migrate -backfill"
+
+// noteBlocked keeps a blocked job for [verifier.checkBlocked], unless an earlier one with its order key is kept.
+func (v *verifier) noteBlocked(job *schema.OccurrenceRow) {
+	key := jobqueue.OrderKeyOf(*job)
+	if _, isKept := v.blocked[key]; isKept || !job.IsBlocked() {
+		return
+	}
+	if v.blocked == nil {
+		v.blocked = map[jobqueue.OrderKey]schema.OccurrenceRow{}
+	}
+	kept := schema.OccurrenceRow{Queue: job.Queue, Item: schema.ItemOf(job.Trigger), Phase: job.Phase, At: job.At}
+	kept.Number = job.Number
+	kept.IdempotencyID = job.IdempotencyID
+	kept.OrderKey = job.OrderKey
+	v.blocked[key] = kept
+}
+
+// checkBlocked finds the jobs that are blocked behind nothing. One read sees one state, so a busy order key never looks wrong.
+func (v *verifier) checkBlocked(ctx context.Context) error {
+	jobs := slices.SortedFunc(maps.Values(v.blocked), jobqueue.ComparePlaces)
+	v.blocked = nil
+	firsts, err := jobqueue.ReadFirstOfOrder(ctx, v.db, jobs)
+	for _, job := range jobs {
+		if first := firsts[jobqueue.OrderKeyOf(job)]; first.Number == job.Number && first.IsBlocked() {
+			v.wrong(job.Queue, "occurrence_hidden", describeJob(&job), "it waits for its order key, but no earlier job has that key: %s", hiddenRemedy)
+		}
+	}
+	return err
+}
+
+var (
+	epochOfJob  = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase epoch acts"))
+	evidenceKey = table.NewQuery(schema.EvidenceTable, "message_key", "", table.Show("message_key"))
+)
+
+// step compares the receipt of a step with its job. Release 1c69713 prunes and drops jobs without their steps, so those can be left over.
+func (v *verifier) step(what string, r receipt.Receipt) {
+	kind, name, _ := jobstep.Parse(r.Key.Effect)
+	jobID := r.Key.Occurrence
+	epoch := r.Epoch
+	needsEvidence := kind == jobstep.Call && len(r.Response) > 0 // else it was erased
+	check := func(job *schema.OccurrenceRow) {
+		if job == nil || job.Phase > schema.Pruned {
+			return
+		}
+		if epoch > job.Epoch {
+			v.wrong(0, "step_epoch", what, "it is of epoch %d, and its job is in epoch %d", epoch, moving(job.Epoch))
+		}
+		if job.CanRunAgain() && job.Epoch > 0 && !jobstep.IsFlow(job.Trigger) && !job.DecodeActs().IsStopped {
+			v.wrong(0, "step_not_stopped", what, "its job is no flow and can run again, which would repeat the step: %s", hiddenRemedy)
+		}
+		if !needsEvidence {
+			return
+		}
+		refer(v, evidenceKey, schema.EvidenceRow{Key: jobstep.CallKey(jobID, name)}, func(found *schema.EvidenceRow) {
+			if found == nil {
+				v.wrong(0, "call_evidence", what, "the ledger has no record of this call, so it could be made again")
+			}
+		})
+	}
+	refer(v, schema.QueueByScope, schema.QueueRow{Scope: jobstep.Scope(r.Key.Namespace)}, func(queue *schema.QueueRow) {
+		if queue == nil {
+			return
+		}
+		refer(v, jobByID, schema.IDRow{Queue: queue.Key, ID: schema.IDOf(jobID)}, func(id *schema.IDRow) {
+			if id != nil {
+				refer(v, epochOfJob, schema.OccurrenceRowAt(id.Queue, id.Number), check)
+			}
+		})
+	})
+}
+
+// newJobs finds the rows that were written past the checks of their table. It does not apply the schemas of their kinds, which can
+// still change.
+func (v *verifier) newJobs(ctx context.Context) error {
+	return table.Each(ctx, v.db, schema.NewJobTable, func(row schema.NewJobRow) {
+		v.looked()
+		what := fmt.Sprintf("row %d of new_jobs", row.Number)
+		record := row.Record()
+		record.IdempotencyID = cmp.Or(row.ID, "random")
+		err := cmp.Or(row.Scope().Check(), countersign.CheckIdentity("kind", row.Kind), jobstep.CheckRecordable(row.Kind, row.ID), record.Check())
+		switch {
+		case err != nil:
+			v.wrong(0, "new_job", what, "it will become a dead letter: %v", err)
+		case row.InsertedAt.IsZero():
+			v.wrong(0, "new_job", what, "the triggers of the table have not prepared it, so its run_at and its delay are ignored")
+		}
+	})
 }
