@@ -32,7 +32,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/seal"
 )
 
-// This file implements the port, whose interfaces document the methods.
+// This file implements the port, whose interfaces document the methods. The operators' part is in port_operators.go.
 var (
 	_ inspect.Port = (*storePort)(nil)
 	_ inspect.Port = (*txPort)(nil)

@@ -20,6 +20,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/prune"
 )
 
+// This file has the part of the port that operators use. [inspect.Port] documents the methods.
+
 func (o *operations) NewReader() inspect.Reader { return inspector.New(o.db, o.sealer) }
 
 // ListSent implements [inspect.Port].
@@ -47,7 +49,7 @@ func (o *operations) LowerPruneMarks(ctx context.Context, req inspect.LowerPrune
 	return prune.LowerMarks(ctx, o.db, req)
 }
 
-// This file implements [inspect.Eraser], which documents the methods.
+// The following methods implement [inspect.Eraser], which documents the methods.
 
 func (o *operations) StopJobs(ctx context.Context, scope countersign.Scope, refs []inspect.JobRef, operator, reason string) error {
 	return jobs.StopAll(ctx, o.queues, scope, refs, operator, reason)
@@ -69,7 +71,7 @@ func (o *operations) EraseLimitKeys(ctx context.Context, req inspect.EraseLimitK
 	return joberase.EraseLimitKeys(ctx, o.db, req)
 }
 
-// This file implements [inspect.Labels], which documents the methods.
+// The following methods implement [inspect.Labels], which documents the methods.
 
 func (o *operations) ListLabelled(ctx context.Context, l datasubject.Label) ([]inspect.Labelled, error) {
 	return labels.List(ctx, o.db, l)
@@ -83,7 +85,7 @@ func (o *operations) CountUnlabelled(ctx context.Context) (map[inspect.Unlabelle
 	return labels.CountUnlabelled(ctx, o.db)
 }
 
-// This file implements [inspect.NewJobs], which documents the methods.
+// The following methods implement [inspect.NewJobs], which documents the methods.
 
 func (o *operations) CountNewJobs(ctx context.Context) (inspect.NewJobCounts, error) {
 	return ledger.CountNewJobs(ctx, o.db)

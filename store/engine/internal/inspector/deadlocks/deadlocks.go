@@ -28,7 +28,8 @@ import (
 //     begun and have no parent, so nothing leads back to them.
 //  2. For each child, it reads the parent, and the parent's step, which says whether the child is awaited.
 //  3. It repeats both for the flows that it has found, and then looks for cycles among all of them.
-//  4. It takes the flows out of the cycles that wait in a First which something else can end: see first.go.
+//  4. It takes the flows out of the cycles that wait in a First which something else can end: see
+//     [waitGraph.findClosedCycles].
 //
 // The reads share no snapshot. But each of these waits lasts until its flow ends or is cancelled, so a cycle that is found has existed.
 
