@@ -36,7 +36,7 @@ type Tx struct {
 	telemetry countersign.Telemetry
 }
 
-// Telemetry returns that of the store, or nil.
+// Telemetry returns the store's telemetry, or nil.
 func (t Tx) Telemetry() countersign.Telemetry { return t.telemetry }
 
 // Join returns the store in a transaction that somebody else commits, such as one that a user has begun. For a backend's InTx, use
@@ -102,8 +102,7 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 	}
 }
 
-// Record records work for a worker, in this transaction: it begins only after the commit. See
-// [occurrence.RecordFollowUp].
+// Record enqueues a job in this transaction. The job begins only after the commit. See [occurrence.RecordFollowUp].
 func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
 	return occurrence.RecordFollowUp(ctx, jobs.FollowUps{Queues: t.Queues}, trigger, id, payload)
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// ErrImportUnfinished answers all requests to a store that has only a part of an export.
+// ErrImportUnfinished is the error of every request to a store that has imported only a part of an export.
 var ErrImportUnfinished = &store.UnusableError{Reason: "an import into this store is not finished: wait for it, or run it again"}
 
 // CheckImport returns ErrImportUnfinished if the store has only a part of an export.
@@ -22,8 +22,8 @@ func CheckImport(ctx context.Context, r driver.Reader) error {
 	return err
 }
 
-// importChecks say whether a handle has found that no import is unfinished. An import begins only in an empty store, so a handle asks
-// before its first read and before its first transaction, and not again once the answer was good.
+// importChecks remember that a store has found no unfinished import. An import begins only in an empty store, so the
+// store checks before its first read and before its first transaction, and not again after a check has passed.
 type importChecks struct{ read, transaction atomic.Bool }
 
 func (c *importChecks) reset() {
@@ -49,8 +49,8 @@ func (t *Target) GuardJoined(db driver.Driver) driver.Driver {
 	return importGuard{Driver: db, passed: &t.importChecks, joined: true}
 }
 
-// An importGuard is a driver that refuses all requests while an import is unfinished. Otherwise a message whose record is still missing
-// would be handled again.
+// An importGuard is a driver that refuses all requests while an import is unfinished. Otherwise a message whose record
+// is not imported yet would be handled again.
 type importGuard struct {
 	driver.Driver
 	passed *importChecks
@@ -68,8 +68,8 @@ func (g importGuard) Read(ctx context.Context, reads ...*driver.Read) error {
 	return g.Driver.Read(ctx, reads...)
 }
 
-// Writable implements [driver.Driver]. It checks before a request joins a group, so that the read has the caller's context and does not
-// count as waiting for other writers.
+// Writable implements [driver.Driver]. It checks for an unfinished import before a request joins a batch, so that the
+// check's read has the caller's context, and does not count as waiting for other writers.
 func (g importGuard) Writable(ctx context.Context) error {
 	if err := g.Driver.Writable(ctx); err != nil || g.joined || g.passed.transaction.Load() {
 		return err
@@ -90,7 +90,8 @@ func (g importGuard) Transact(ctx context.Context, body func(context.Context, dr
 			return body(ctx, tx)
 		})
 	}
-	if err := g.checkTransaction(ctx, g.Driver); err != nil { // not in the transaction: nothing may come before a guess
+	// Check outside the transaction, because no statement may come before a guess: see [driver.Guesser].
+	if err := g.checkTransaction(ctx, g.Driver); err != nil {
 		return err
 	}
 	return g.Driver.Transact(ctx, body)
