@@ -3,7 +3,6 @@ package jobs
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -15,7 +14,6 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // The job of a flow takes the requests of all jobs. This file has what is different for it.
@@ -64,36 +62,6 @@ func Flows(q *Queues) flowstore.Store {
 
 // ReportUnread follows the commit of a user's transaction. It reports the flows that have ended in it with unread signals.
 func ReportUnread(q *Queues) { q.unread.Flush(q.handle) }
-
-// withFlows returns a function that also carries out the requests of flows in a batch.
-func withFlows(rows *txn.RowCache, executeJobs txn.ExecuteFunc[*queueRequest]) txn.ExecuteFunc[*queueRequest] {
-	return func(ctx context.Context, tx driver.Tx, requests []*queueRequest) error {
-		if !slices.ContainsFunc(requests, func(r *queueRequest) bool { return r.flow != nil }) {
-			return executeJobs(ctx, tx, requests)
-		}
-		var ofJobs []*queueRequest
-		var ofFlows []flows.Request
-		for _, r := range requests {
-			if r.flow == nil {
-				ofJobs = append(ofJobs, r)
-			} else {
-				ofFlows = append(ofFlows, r.flow)
-			}
-		}
-		if len(ofJobs) > 0 {
-			if err := executeJobs(ctx, tx, ofJobs); err != nil {
-				return err
-			}
-		}
-		err := flows.Execute(ctx, tx, rows, ofFlows)
-		for _, r := range requests {
-			if r.flow != nil {
-				r.Outcome = r.flow.Decided()
-			}
-		}
-		return err
-	}
-}
 
 func (q *Queues) noteFlowStart(record occurrence.Record, result occurrence.Recorded) {
 	if jobstep.IsFlow(record.Trigger) && !result.AlreadyRecorded {

@@ -1,9 +1,11 @@
 package schema
 
 import (
+	"crypto/sha256"
 	"time"
 
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
@@ -39,4 +41,119 @@ var (
 // into both columns, and deleted answers whatever dead letters their keys had.
 func PrunedRow(handler string, through time.Time) AnswerRow {
 	return AnswerRow{Record: once.Record{Key: once.Key{Handler: handler, PublishedAt: through}}}
+}
+
+// A MessageIDRow has what the table of answers has no columns for, because adding one makes SQLite read that whole
+// table. The row is written with an answer that has a kind or must keep its id, and is usually deleted with it.
+//
+// If pruning leaves the id, it moves the rest of the answer here, except for the content. No pass reads this table.
+type MessageIDRow struct {
+	Handler, ID string
+	AnsweredAt  time.Time // ties the row to its answer, because an id can be used again
+	KindSum     int64
+	KeepsID     bool
+
+	// These are zero until pruning has deleted the answer.
+	BodySum     []byte
+	Refused     bool
+	PublishedAt time.Time
+}
+
+// The table of message ids, and its query.
+var (
+	MessageIDTable = table.New("message_ids", func(r *MessageIDRow) []table.Column {
+		return []table.Column{
+			table.Key("handler", &r.Handler).Max(idBytes),
+			table.Key("message_id", &r.ID).Max(idBytes),
+			table.Required("answered_at", &r.AnsweredAt),
+			table.Optional("kind_sum", &r.KindSum),
+			table.Optional("keeps_id", &r.KeepsID),
+			table.Optional("body_sum", &r.BodySum).Max(sha256.Size),
+			table.Optional("refused", &r.Refused),
+			table.Optional("published_at", &r.PublishedAt),
+		}
+	})
+	messageIDByID = table.NewQuery(MessageIDTable, "handler message_id", "", table.Confirmed)
+	// Only a read whose result is acknowledged must wait until its rows are durable.
+	unconfirmedMessageID = table.With(messageIDByID)
+)
+
+// IsLeft reports whether pruning has deleted the answer, and has left this row in its place.
+func (r MessageIDRow) IsLeft() bool { return len(r.BodySum) > 0 }
+
+// MessageIDOf returns the row that accompanies an answer.
+func MessageIDOf(a AnswerRow) MessageIDRow {
+	return MessageIDRow{Handler: a.Handler, ID: a.ID, AnsweredAt: a.AnsweredAt, KindSum: a.KindSum, KeepsID: a.KeepsID}
+}
+
+// LeftIDOf returns the row that takes the place of a pruned answer.
+func LeftIDOf(a AnswerRow) MessageIDRow {
+	row := MessageIDOf(a)
+	row.BodySum, row.Refused, row.PublishedAt = a.BodySum[:], a.Refused, a.PublishedAt
+	return row
+}
+
+// PutMessageID returns the write that accompanies the write of an answer. It has no rows if the answer needs none.
+func PutMessageID(a AnswerRow) driver.Write {
+	write := table.Put(MessageIDTable)
+	if a.KindSum != 0 || a.KeepsID {
+		write.Add(MessageIDOf(a))
+	}
+	return write.Write
+}
+
+// An AnswerLookUp finds what is known of some messages, in the tables of answers and of message ids. Pass both reads
+// to one call of Read, so that they see one state.
+type AnswerLookUp struct {
+	Answers *table.Read[AnswerRow]
+	IDs     *table.Read[MessageIDRow]
+}
+
+// FindAnswers begins a look-up. The query must show the key and answered_at.
+func FindAnswers(q *table.Query[AnswerRow]) AnswerLookUp {
+	ids := unconfirmedMessageID
+	if q.Durable {
+		ids = messageIDByID
+	}
+	return AnswerLookUp{Answers: table.Find(q), IDs: table.Find(ids)}
+}
+
+// Add asks for a message. An empty id asks for the handler's [PrunedRow].
+func (l AnswerLookUp) Add(handler, id string) {
+	l.Answers.Add(AnswerRow{Record: once.Record{Key: once.Key{Handler: handler, ID: id}}})
+	if id != "" {
+		l.IDs.Add(MessageIDRow{Handler: handler, ID: id})
+	}
+}
+
+// Rows returns the answers with their kinds, and then an empty answer for each id that pruning has left.
+func (l AnswerLookUp) Rows() []AnswerRow {
+	return WithMessageIDs(l.Answers.Rows(), l.IDs.Rows())
+}
+
+// WithMessageIDs completes answers with the rows that accompany them: see [AnswerLookUp.Rows].
+func WithMessageIDs(rows []AnswerRow, ids []MessageIDRow) []AnswerRow {
+	if len(ids) == 0 {
+		return rows
+	}
+	places := make(map[[2]string]int, len(rows))
+	for n, row := range rows {
+		places[[2]string{row.Handler, row.ID}] = n
+	}
+	for _, id := range ids {
+		n, hasAnswer := places[[2]string{id.Handler, id.ID}]
+		switch {
+		case hasAnswer && rows[n].AnsweredAt.Equal(id.AnsweredAt):
+			rows[n].KindSum, rows[n].KeepsID = id.KindSum, id.KeepsID
+		case !hasAnswer && id.IsLeft():
+			rows = append(rows, id.answer())
+		}
+	}
+	return rows
+}
+
+func (r MessageIDRow) answer() AnswerRow {
+	key := once.Key{Handler: r.Handler, ID: r.ID, PublishedAt: r.PublishedAt, KindSum: r.KindSum, KeepsID: r.KeepsID}
+	copy(key.BodySum[:], r.BodySum)
+	return AnswerRow{Record: once.Record{Key: key, Refused: r.Refused}, AnsweredAt: r.AnsweredAt, IsOnlyID: true}
 }

@@ -84,6 +84,43 @@ type Batcher[R Request] struct {
 	blocked turns.Turns
 }
 
+// An Executor is a [Batcher] without its type parameter. Give it only requests of the batcher's type.
+//
+// Domains keep their batcher in a field of this type. Users' packages see the fields of a domain, and would compile the batcher and the
+// tables of its requests again: see package table.
+type Executor interface {
+	Execute(ctx context.Context, r Request) error
+	ExecuteAlone(ctx context.Context, r Request) error
+	IsRemote() bool
+}
+
+// A Request is one write that can share a transaction with others.
+type Request interface {
+	group.Member
+
+	// Writes reports whether the last decision writes anything.
+	Writes() bool
+	// LockName names what the request locks, such as an owner or a sequence. Requests with the same name wait for the same lock.
+	LockName() string
+	// Partition is equal in requests whose rows are in one partition: see [Partitioner].
+	Partition() string
+}
+
+// An Outcome is how a request has ended. Requests embed it.
+type Outcome struct {
+	HasWrites bool
+	Err       error
+}
+
+// Writes reports whether the decision writes anything.
+func (o *Outcome) Writes() bool { return o.HasWrites }
+
+// Verdict implements [group.Member].
+func (o *Outcome) Verdict() error { return o.Err }
+
+// Fail makes err the verdict.
+func (o *Outcome) Fail(err error) { o.Err = err }
+
 // An ExecuteFunc reads what the requests depend on, decides them one after another, and writes their plans. Each request keeps its
 // own verdict; an error is the database's. It can be called again for the same requests, so it must set every verdict anew.
 type ExecuteFunc[R Request] func(ctx context.Context, tx driver.Tx, batch []R) error
