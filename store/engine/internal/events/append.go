@@ -3,16 +3,23 @@ package events
 import (
 	"context"
 	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/receipt"
+	receiptrules "github.com/countersign/countersign/receipt/rules"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
+	"github.com/countersign/countersign/store/internal/group"
 )
 
 // AppendEvents implements [eventlog.Store].
@@ -98,4 +105,398 @@ func (e *Events) begin(ctx context.Context, ns countersign.Namespace) (context.C
 // again: the definitions have changed, or the constraint index must be completed first.
 func mustPrepareAgain(err error) bool {
 	return errors.Is(err, eventrules.ErrDefinitionsChanged) || errors.Is(err, eventrules.ErrIndexIncomplete)
+}
+
+// An appendRequest is a request that a transaction carries out: an append of events, with or
+// without a receipt, or the record of an effect without events.
+type appendRequest struct {
+	group.Ticket
+	prepared *eventrules.Prepared
+	changed  time.Time // when the definitions were changed that it was prepared with
+	with     *receipt.AppendWithReceipt
+	record   *receipt.RecordEffect
+
+	plan            receiptrules.Plan
+	err             error
+	indexIncomplete bool   // AlreadyRecorded, and the sequence's constraint index is not complete
+	from            uint64 // the sequence's next number before the transaction; atomic, because the caller may return and read it while the transaction runs
+}
+
+// Sequence returns the sequence that the request appends to. It returns false for the
+// record of an effect, which has no sequence.
+func (a *appendRequest) Sequence() (eventlog.Sequence, bool) {
+	if a.prepared == nil {
+		return eventlog.Sequence{}, false
+	}
+	return a.prepared.Append.Sequence, true
+}
+
+// Key returns the key of the request's receipt. It returns false for an append without
+// a receipt.
+func (a *appendRequest) Key() (receipt.Key, bool) {
+	switch {
+	case a.with != nil:
+		return a.with.Key(), true
+	case a.record != nil:
+		return a.record.Key, true
+	}
+	return receipt.Key{}, false
+}
+
+// Partition implements [txn.Request].
+func (a *appendRequest) Partition() string { return txn.NamespacePartition(a.namespace()) }
+
+// LockName implements [txn.Request].
+func (a *appendRequest) LockName() string {
+	if q, ok := a.Sequence(); ok {
+		return notice(q)
+	}
+	return notice(eventlog.Sequence{Namespace: a.record.Namespace}) + a.record.Occurrence + "\x1f" + a.record.Key.Effect
+}
+
+// Bytes implements [group.Member].
+func (a *appendRequest) Bytes() int {
+	switch {
+	case a.with != nil:
+		return a.prepared.Append.Size() + len(a.with.Response)
+	case a.record != nil:
+		return len(a.record.Response)
+	}
+	return a.prepared.Append.Size()
+}
+
+// decide sets the decision, and adds it to found and s, so that later requests of the
+// same transaction see it.
+func (a *appendRequest) decide(found receiptrules.Found, s *eventrules.Slice, changed, now time.Time) {
+	if s != nil {
+		atomic.StoreUint64(&a.from, s.Stored())
+	}
+	switch {
+	case a.record != nil:
+		a.plan = receiptrules.DecideRecord(found, now, *a.record)
+		a.err = nil
+	case a.with != nil:
+		a.plan, a.err = receiptrules.DecideAppend(found, s, *a.with, a.prepared)
+	default:
+		var log eventrules.Plan
+		log, a.err = eventrules.DecideAppend(s, a.prepared)
+		a.plan = receiptrules.Plan{Log: log}
+	}
+	if a.err == nil && !a.plan.AlreadyRecorded && !changed.Equal(a.changed) {
+		a.err = eventrules.ErrDefinitionsChanged
+	}
+	if a.err != nil {
+		return
+	}
+	if a.plan.AlreadyRecorded {
+		// The receipt may be that of another request in this transaction. Copy it, because
+		// that request's caller may return first and reuse its memory.
+		a.plan.Receipt = a.plan.Receipt.Clone()
+	}
+	if key, ok := a.Key(); ok {
+		found[key] = a.plan.Receipt
+	}
+	switch {
+	case s == nil:
+	case a.plan.AlreadyRecorded:
+		sequence, _ := a.Sequence()
+		a.indexIncomplete = s.Exists && s.Indexed != s.Constraints && a.plan.Receipt.Sequence == sequence.Name
+	default:
+		s.Apply(a.plan.Log)
+	}
+}
+
+// Writes reports whether the decision writes anything.
+func (a *appendRequest) Writes() bool {
+	if a.err != nil || a.plan.AlreadyRecorded {
+		return false
+	}
+	_, receipts := a.Key()
+	return receipts || a.plan.Log.Appended.Count > 0
+}
+
+// Verdict implements [group.Member].
+func (a *appendRequest) Verdict() error { return a.err }
+
+// Fail makes err the verdict.
+func (a *appendRequest) Fail(err error) {
+	a.plan = receiptrules.Plan{}
+	a.err = err
+}
+
+// UnknownOutcome returns the error for an unknown outcome: a
+// [*receipt.UnknownOutcomeError], or an [*eventlog.UnknownOutcomeError] if there is no
+// receipt.
+func (a *appendRequest) UnknownOutcome(err error) error {
+	if key, ok := a.Key(); ok {
+		return &receipt.UnknownOutcomeError{Key: key, Err: err}
+	}
+	return &eventlog.UnknownOutcomeError{Op: eventlog.OpAppend, Sequence: a.prepared.Append.Sequence, From: atomic.LoadUint64(&a.from), Err: err}
+}
+
+// Clone returns a copy that shares no memory with the caller's request. The store may
+// still write the copy after the caller has returned.
+func (a *appendRequest) Clone() *appendRequest {
+	c := *a
+	if a.prepared != nil {
+		c.prepared = a.prepared.Clone()
+	}
+	if a.with != nil {
+		with := *a.with
+		with.AppendEvents = c.prepared.Append
+		with.Response = append([]byte(nil), a.with.Response...)
+		c.with = &with
+	}
+	if a.record != nil {
+		record := *a.record
+		record.Response = append([]byte(nil), a.record.Response...)
+		record.Reasons = append([]string(nil), a.record.Reasons...)
+		c.record = &record
+	}
+	return &c
+}
+
+func (a *appendRequest) namespace() countersign.Namespace {
+	if name, ok := a.Sequence(); ok {
+		return name.Namespace
+	}
+	return a.record.Namespace
+}
+
+var moveSequence = table.Setting(&schema.SequenceTable.Table, "next")
+
+// An appendBatch is appends that are decided one after another and written together.
+type appendBatch struct {
+	rows      *txn.RowCache
+	keyMaker  txn.KeyMaker
+	appends   []*appendRequest
+	found     receiptrules.Found
+	sequences map[eventlog.Sequence]*openSequence
+	order     []*openSequence // by their first appends
+}
+
+// An openSequence is a sequence that appends are about to change.
+type openSequence struct {
+	touches []eventrules.Touch
+	touch   eventrules.Touch // all of them
+	key     int64
+	slice   eventrules.Slice
+	changed time.Time // when the definitions were changed last
+	claimed bool      // the claims were read
+}
+
+// executeAppends looks for unfinished drops only if the database drops namespaces in steps.
+func executeAppends(h *txn.Handle) txn.ExecuteFunc[*appendRequest] {
+	dropsInSteps := h.MaxDeletes > 0
+	return func(ctx context.Context, tx driver.Tx, appends []*appendRequest) error {
+		b := &appendBatch{rows: h.Rows, keyMaker: h.KeyMaker(), appends: appends, found: receiptrules.Found{}, sequences: map[eventlog.Sequence]*openSequence{}}
+		for _, a := range appends {
+			name, ok := a.Sequence()
+			if !ok {
+				continue
+			}
+			if b.sequences[name] == nil {
+				b.sequences[name] = &openSequence{}
+				b.order = append(b.order, b.sequences[name])
+			}
+			b.sequences[name].touches = append(b.sequences[name].touches, a.prepared.Touch())
+		}
+		for _, s := range b.order {
+			s.touch = eventrules.Union(s.touches...)
+		}
+		if err := b.readSequences(ctx, tx); err != nil {
+			return err
+		}
+		reserved, err := b.reserveMissing(ctx, tx)
+		if err != nil {
+			return err
+		}
+		if reserved { // somebody else may have created one before
+			if err := b.readSequences(ctx, tx); err != nil {
+				return err
+			}
+		}
+		if err := b.readRecords(ctx, tx); err != nil {
+			return err
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		for _, s := range b.order {
+			s.slice.Now = eventrules.Microseconds(now)
+		}
+		var drops map[string]bool
+		if dropsInSteps {
+			drops, err = b.readDrops(ctx, tx)
+			if err != nil {
+				return err
+			}
+		}
+		for _, a := range appends {
+			if drops != nil && drops[erasure.NamespaceProperty(a.namespace())] {
+				a.Fail(errDropUnfinished(a.namespace()))
+				continue
+			}
+			if name, ok := a.Sequence(); ok {
+				s := b.sequences[name]
+				a.decide(b.found, &s.slice, s.changed, eventrules.Microseconds(now))
+			} else {
+				a.decide(b.found, nil, time.Time{}, eventrules.Microseconds(now))
+			}
+		}
+		return b.write(ctx, tx, now)
+	}
+}
+
+// readSequences locks the rows of the sequences, and reads those of their event stores, the
+// receipts, and the claims in sequences whose keys it knows.
+func (b *appendBatch) readSequences(ctx context.Context, tx driver.Tx) error {
+	sequences := table.Find(schema.LockSequence)
+	stores := table.Find(schema.EventStoreByName)
+	receipts := table.Find(effectReceiptByKey)
+	bySource := table.Find(claimBySource)
+	byValue := table.Find(claimByValue)
+	for _, a := range b.appends {
+		if key, ok := a.Key(); ok {
+			receipts.Add(receipt.Receipt{Key: key})
+		}
+	}
+	known := map[string]schema.EventStoreRow{}
+	byCachedKey := map[int64]*openSequence{}
+	for _, s := range b.order {
+		s.slice = eventrules.Slice{}
+		s.claimed = false
+		sequences.Add(schema.SequenceRow{Sequence: s.touch.Sequence})
+		if name := s.touch.Sequence.Namespace.EventStore; known[name].Name == "" {
+			known[name] = schema.EventStoreRow{Name: name}
+			stores.Add(known[name])
+		}
+		if key, ok := txn.RecallKey(b.rows, schema.LockSequence, schema.SequenceRow{Sequence: s.touch.Sequence}); ok {
+			byCachedKey[key] = s
+			findClaims(key, s.touch, bySource, byValue)
+		}
+	}
+	if err := tx.Read(ctx, &sequences.Read, &stores.Read, &receipts.Read, &bySource.Read, &byValue.Read); err != nil {
+		return err
+	}
+	for r := range receipts.Each {
+		b.found[r.Key] = r
+	}
+	for row := range stores.Each {
+		known[row.Name] = row
+	}
+	for _, s := range b.order {
+		row := known[s.touch.Sequence.Namespace.EventStore]
+		s.slice.Revision = row.Revision
+		s.slice.Constraints = row.Constraints
+		s.changed = row.ChangedAt
+	}
+	for row := range sequences.Each {
+		s := b.sequences[row.Sequence]
+		if s == nil {
+			return txn.UnaskedRow(&sequences.Read, row.Name)
+		}
+		s.key = row.Key
+		s.slice.Exists = true
+		s.slice.Next = row.Next
+		s.slice.Indexed = row.Indexed
+		s.claimed = byCachedKey[row.Key] == s
+	}
+	for _, row := range append(bySource.Rows(), byValue.Rows()...) {
+		if s := byCachedKey[row.Sequence]; s.claimed {
+			s.slice.AddClaim(row.Claim)
+		}
+	}
+	return nil
+}
+
+// reserveMissing reserves the names of sequences that don't exist. They can't be locked, but
+// what is decided here can rest on it that nobody creates them.
+func (b *appendBatch) reserveMissing(ctx context.Context, tx driver.Tx) (reserved bool, err error) {
+	var missing []string
+	for _, s := range b.order {
+		if !s.slice.Exists {
+			missing = append(missing, b.reservation(s.touch.Sequence))
+		}
+	}
+	slices.Sort(missing) // so that two transactions do not wait for each other
+	for _, name := range missing {
+		if err := tx.Reserve(ctx, name); err != nil {
+			return false, err
+		}
+	}
+	return len(missing) > 0, nil
+}
+
+// reservation returns the name that stands for a sequence.
+func (b *appendBatch) reservation(s eventlog.Sequence) string {
+	if !b.keyMaker.HasPartitions() {
+		return "sequence\x00" + notice(s)
+	}
+	return "sequence\x00" + txn.NamespacePartition(s.Namespace) + "\x00" + s.Name
+}
+
+// readRecords reads the claims and the concurrency scopes that the appends touch.
+func (b *appendBatch) readRecords(ctx context.Context, tx driver.Tx) error {
+	for _, s := range b.order {
+		if !s.slice.Exists {
+			continue
+		}
+		if !s.claimed {
+			if err := readClaims(ctx, tx, s.key, s.touch, &s.slice); err != nil {
+				return err
+			}
+		}
+		for _, scope := range s.touch.Scopes {
+			highest, ok, err := highestEvent(ctx, tx, s.key, s.slice.Next, scope.Filter(), scope.Expected.From())
+			if err != nil {
+				return err
+			}
+			if ok {
+				s.slice.SetHighest(scope, highest)
+			}
+		}
+	}
+	return nil
+}
+
+// write writes what the appends came to that were not refused.
+func (b *appendBatch) write(ctx context.Context, tx driver.Tx, now time.Time) error {
+	created := table.Insert(schema.SequenceTable)
+	moved := table.Update(schema.SequenceTable, moveSequence)
+	receipts := table.Insert(schema.EffectReceiptTable)
+	events := table.Insert(schema.EventTable)
+	tags := table.Insert(schema.TagTable)
+	var claims []driver.Write
+	for _, a := range b.appends {
+		if _, ok := a.Key(); ok && a.Writes() {
+			receipts.Add(a.plan.Receipt)
+		}
+	}
+	for _, s := range b.order {
+		c := s.slice.Changes()
+		if !c.Writes() {
+			continue
+		}
+		row := schema.SequenceRow{Key: s.key, Sequence: s.touch.Sequence, IndexState: eventrules.IndexState{Next: c.Next, Indexed: c.Indexed}}
+		if c.Creates {
+			row.Key = b.keyMaker.NewKey(now, row.Namespace.EventStore, row.Namespace.Name)
+			created.Add(row)
+		} else {
+			moved.Add(row)
+		}
+		table.Grow(&events.Write, len(c.Events))
+		for _, e := range c.Events {
+			events.Add(schema.EventRow{Sequence: row.Key, Recorded: e})
+			for _, t := range e.Tags {
+				tags.Add(schema.TagRow{Sequence: row.Key, Tag: []byte(eventrules.TagKey(t)), Number: e.Number})
+			}
+		}
+		claims = append(claims, claimWrites(row.Key, c.DeleteClaims, c.InsertClaims)...)
+		if len(c.Events) > 0 {
+			tx.Notify(notice(row.Sequence))
+		}
+	}
+	return tx.Write(ctx, append([]driver.Write{created.Write, moved.Write, events.Write, tags.Write, receipts.Write}, claims...)...)
 }

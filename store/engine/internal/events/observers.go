@@ -1,17 +1,21 @@
 package events
 
 import (
+	"cmp"
 	"context"
+	"math"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/checkpoints"
+	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
@@ -235,4 +239,198 @@ func withState(row schema.ObserverRow, state eventlog.ObserverState) schema.Obse
 		return row.WithPagedCursor()
 	}
 	return row
+}
+
+var (
+	lockCursor  = table.NewQuery(schema.ObserverTable, "observer_key", "", table.Locked, table.Show("next replay_before fence"))
+	eventNumber = table.NewQuery(schema.EventTable, "sequence_key number", "", table.Show("number"))
+	moveCursor  = table.Setting(&schema.ObserverTable.Table, "next")
+)
+
+// DeferCursor moves an observer's cursor past an event, in the transaction that has handled that event. It reads
+// nothing, and sends its write with the commit. It returns false if it can't do so, and has then done nothing.
+//
+// The commit fails, and the transaction runs again, unless [Events.SaveObserver] would have moved the cursor too: the
+// observer must still have the fence and the cursor of known, and the event must exist, which it may not after a
+// restore. Unlike that method, it leaves the lease to its renewals.
+func DeferCursor(ctx context.Context, e *Events, known eventlog.ObserverState, event uint64) (bool, error) {
+	name := known.Key.Named()
+	if name.Sequence == Feed || known.ReplayBefore > 0 || event < known.Next {
+		return false, nil
+	}
+	observer, hasObserver := txn.RecallKey(e.rows, schema.LockObserver, schema.ObserverRow{State: eventlog.ObserverState{Key: name}})
+	sequence, hasSequence := txn.RecallKey(e.rows, schema.LockSequence, schema.SequenceRow{Sequence: name.Sequence})
+	if !hasObserver || !hasSequence {
+		return false, nil
+	}
+	row := schema.ObserverRow{Key: observer, State: known}
+	handled := schema.EventRow{Sequence: sequence, Recorded: eventlog.Recorded{Number: event}}
+	assumed := []*driver.Read{txn.Assume(lockCursor, row), txn.Assume(eventNumber, handled)}
+	row.State.Next = event + 1
+	return txn.Defer(ctx, e.db, assumed, table.Update(schema.ObserverTable, moveCursor, row).Write)
+}
+
+// keepObserver caches the row of an observer, so that [DeferCursor] knows its key.
+func (e *Events) keepObserver(row schema.ObserverRow) {
+	if row.State.Key.Sequence != Feed {
+		e.rows.Keep(txn.CachedRow{Query: &schema.LockObserver.Query, Row: table.Put(schema.ObserverTable, row).Rows.Row(0)})
+	}
+}
+
+var (
+	partitionsAfter = table.NewQuery(schema.PartitionTable, "observer_key", "source", table.MaxBytes(eventlog.MaxPageBytes))
+	skipsAfter      = table.NewQuery(schema.SkipTable, "observer_key", "source next")
+	skipsOf         = table.NewQuery(schema.SkipTable, "observer_key source", "next")
+)
+
+// readObserver returns an observer's row, or nil.
+func readObserver(ctx context.Context, r driver.Reader, q *table.Query[schema.ObserverRow], key eventlog.ObserverKey) (*schema.ObserverRow, error) {
+	read := table.Find(q, schema.ObserverRow{State: eventlog.ObserverState{Key: key}})
+	if err := r.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	for row := range read.Each {
+		now, err := r.Now(ctx)
+		row.State.Now = eventrules.Microseconds(now)
+		return &row, err
+	}
+	return nil, nil
+}
+
+// ReadObserver implements [eventlog.Observers].
+func (e *Events) ReadObserver(ctx context.Context, key eventlog.ObserverKey) (eventlog.ObserverState, error) {
+	if err := e.check(ctx, key.Check()); err != nil {
+		return eventlog.ObserverState{}, err
+	}
+	row, err := readObserver(ctx, e.db, schema.ObserverByName, key.Named())
+	if err != nil {
+		return eventlog.ObserverState{}, err
+	}
+	if row == nil {
+		return eventlog.ObserverState{}, &eventlog.UnknownObserverError{Observer: key.Named()}
+	}
+	row.State.Next = row.Cursor()
+	return row.State, nil
+}
+
+// ReadPartitions implements [eventlog.Observers].
+func (e *Events) ReadPartitions(ctx context.Context, req eventlog.ReadPartitions) ([]eventlog.Partition, error) {
+	if err := e.check(ctx, req.Check()); err != nil {
+		return nil, err
+	}
+	limit := cmp.Or(req.Limit, eventlog.DefaultPageLimit)
+	all := []eventlog.Partition{}
+	row, err := readObserver(ctx, e.db, schema.ObserverByName, req.Key.Named())
+	if err != nil || row == nil {
+		return all, err
+	}
+	if req.Skipped {
+		all, _, err = e.findSkipped(ctx, row.Key, req, limit)
+		return all, err
+	}
+	for after := req.After; ; { // those that are not due are read, too
+		q := partitionsAfter
+		place := eventlog.Partition{Source: after}
+		if req.Source != "" {
+			q = partitionOf
+			place.Source = req.Source
+		}
+		found, more, err := findPartitions(ctx, e, q, schema.PartitionRow{Observer: row.Key, Partition: place}, limit)
+		if err != nil {
+			return nil, err
+		}
+		for _, p := range found {
+			isWaiting := p.RetryAt.After(row.State.Now) && !clockjump.IsAhead(p.RetryAt.Add(-eventlog.LongestRetry), row.State.Now)
+			if req.Due && (p.Quarantined || isWaiting) {
+				continue
+			}
+			all = append(all, p)
+			if len(all) == limit {
+				return all, nil
+			}
+		}
+		if !more || req.Source != "" {
+			return all, nil
+		}
+		after = found[len(found)-1].Source
+	}
+}
+
+func (e *Events) findSkipped(ctx context.Context, observer int64, req eventlog.ReadPartitions, limit int) (all []eventlog.Partition, more bool, err error) {
+	after := eventlog.Partition{Source: req.After, From: req.AfterEvent}
+	if req.Source == "" {
+		return findPartitions(ctx, e, skipsAfter, schema.PartitionRow{Observer: observer, Partition: after}, limit)
+	}
+	if after.Source != req.Source {
+		after.Source = req.Source
+		after.From = math.MaxUint64 // the first page: below 0 is -1
+	}
+	return findPartitions(ctx, e, skipsOf, schema.PartitionRow{Observer: observer, Partition: after}, limit)
+}
+
+// findPartitions returns a page, and whether there can be more.
+func findPartitions(ctx context.Context, e *Events, q *table.Query[schema.PartitionRow], place schema.PartitionRow, limit int) (all []eventlog.Partition, more bool, err error) {
+	read := table.Find(q, place)
+	read.Limit = limit
+	if err := e.db.Read(ctx, &read.Read); err != nil {
+		return nil, false, err
+	}
+	all = make([]eventlog.Partition, read.Found.Len())
+	for i, row := range read.Rows() {
+		all[i] = row.Partition
+	}
+	return all, len(all) == limit || read.Read.Cut(), nil
+}
+
+// errDropOfProjection refuses to leave a projection's checkpoints without their observer.
+var errDropOfProjection = &countersign.MalformedError{Field: "observer", Reason: "is that of a projection: call DropProjection, which also deletes its checkpoints"}
+
+// DropObserver implements [eventlog.ObserverDropper].
+func (e *Events) DropObserver(ctx context.Context, req eventlog.DropObserver) error {
+	if err := e.check(ctx, req.Check()); err != nil {
+		return err
+	}
+	if checkpoints.IsProjection(req.Key) {
+		return errDropOfProjection
+	}
+	key := req.Key.Named()
+	return e.change(ctx, eventlog.OpDropObserver, key.Sequence, func(ctx context.Context, tx driver.Tx) error {
+		observer, err := lockIdleObserver(ctx, tx, key)
+		if err != nil {
+			return err
+		}
+		if observer == nil {
+			return &eventlog.UnknownObserverError{Observer: key}
+		}
+		if err := deleteObserver(ctx, tx, observer.Key); err != nil || req.Operator == "" {
+			return err
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		return tx.Write(ctx, acts.Record(now, req.Operator, req.Reason, "drop", partitionSubject(key, "")))
+	})
+}
+
+// lockIdleObserver returns an observer, or nil if there is none. If a runner holds it, the error is an [*eventlog.ObserverHeldError].
+func lockIdleObserver(ctx context.Context, tx driver.Tx, key eventlog.ObserverKey) (*schema.ObserverRow, error) {
+	observer, err := readObserver(ctx, tx, schema.LockObserver, key)
+	if err != nil || observer == nil {
+		return nil, err
+	}
+	if state := observer.State; state.Holder != "" && state.Now.Before(state.LeaseUntil) {
+		return nil, &eventlog.ObserverHeldError{Observer: key, Holder: state.Holder, Until: state.LeaseUntil}
+	}
+	return observer, nil
+}
+
+// deleteObserver deletes the row of a locked observer, and all that belongs to it.
+func deleteObserver(ctx context.Context, tx driver.Tx, key int64) error {
+	for _, t := range []*driver.Table{&schema.PartitionTable.Table, &schema.SkipTable.Table, &schema.ObserverTable.Table} {
+		if _, err := tx.DeleteAll(ctx, t, key); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -212,3 +212,143 @@ func DeletePages(ctx context.Context, tx driver.Tx, key ...any) error {
 	_, err := tx.DeleteAll(ctx, &schema.PageTable.Table, key...)
 	return err
 }
+
+// The first two leave the whole checkpoint alone: SQLite and MongoDB load all of a row to find or lock it.
+var (
+	readPagedHead = checkpointQueries{observer: schema.ObserverByName, paged: schema.PagedOf, owner: schema.OwnerByID}
+	lockPagedHead = checkpointQueries{observer: schema.ObserverByName, paged: lockPaged, owner: schema.OwnerByID}
+	lockAllRows   = checkpointQueries{observer: schema.LockObserver, paged: lockPaged, whole: lockCheckpoint, pages: schema.PagesOf, owner: schema.OwnerByID}
+)
+
+// saveIncrementally is [Projections.SaveCheckpoint] for a request that has only what changed: a [proof.Step] for each event.
+func saveIncrementally(ctx context.Context, tx driver.Tx, req projection.SaveCheckpoint) error {
+	stored, err := lockPagedHead.read(ctx, tx, req.Projection, req.Owner)
+	if err != nil {
+		return err
+	}
+	if err := stored.checkFence(req.Fence); err != nil {
+		return err
+	}
+	now, err := tx.Now(ctx)
+	if err != nil {
+		return err
+	}
+	if stored.hasPages() && stored.paged.Through == req.From && stored.mayPage(req.Fence) {
+		saved, err := stored.changePages(ctx, tx, req.Steps, now)
+		if saved || err != nil {
+			return err
+		}
+	}
+	return rewriteWhole(ctx, tx, req, now)
+}
+
+// changePages applies steps to the pages of their entities. It writes nothing and returns false if the checkpoint outgrows its pages.
+func (c *storedCheckpoint) changePages(ctx context.Context, tx driver.Tx, steps []proof.Step, now time.Time) (saved bool, err error) {
+	read := table.Find(pageByNumber)
+	isTouched := map[int]bool{}
+	for _, step := range steps {
+		if step.Fact == nil {
+			continue
+		}
+		number := c.paged.PageOf(step.Fact.EntityID)
+		if !isTouched[number] {
+			isTouched[number] = true
+			read.Add(schema.PageRow{Projection: c.projection, Owner: c.ownerID, Page: number})
+		}
+	}
+	if err := tx.Read(ctx, &read.Read); err != nil {
+		return false, err
+	}
+	oldPages := read.Rows()
+	before := c.joinPages(oldPages)
+	after, err := proof.Project(before, steps)
+	if err != nil {
+		return false, err
+	}
+	paged := c.paged
+	paged.Through = after.Through
+	paged.Version = after.ProjectionVersion
+	paged.Size += schema.SizeOfEntries(after.Entries) - schema.SizeOfEntries(before.Entries)
+	paged.SavedAt = now
+	if paged.Size > min(maxPageGrowth*paged.Pages*pageBytes, projection.MaxCheckpointBytes) {
+		return false, nil
+	}
+	newPages := splitIntoPages(paged, after.Entries)
+	isFilled := map[int]bool{}
+	for _, page := range newPages {
+		isFilled[page.Page] = true
+	}
+	emptied := table.Delete(schema.PageTable)
+	for _, page := range oldPages {
+		if !isFilled[page.Page] {
+			emptied.Add(page)
+		}
+	}
+	return true, tx.Write(ctx, table.Put(schema.PagedTable, paged).Write, table.Put(schema.PageTable, newPages...).Write, emptied.Write)
+}
+
+// rewriteWhole applies steps to all entries, and replaces the checkpoint.
+func rewriteWhole(ctx context.Context, tx driver.Tx, req projection.SaveCheckpoint, now time.Time) error {
+	stored, err := lockAllRows.read(ctx, tx, req.Projection, req.Owner)
+	if err != nil {
+		return err
+	}
+	from := req.From
+	continuesPages := stored.hasPages() && stored.paged.Through == from
+	if from != stored.through() && !continuesPages {
+		return stored.conflict(from)
+	}
+	// In an old store, a release without pages may have taken the whole checkpoint past them.
+	done := min(stored.through()-from, uint64(len(req.Steps)))
+	next, err := proof.Project(stored.newest(), req.Steps[done:])
+	if err != nil {
+		return err
+	}
+	if err := (projection.SaveCheckpoint{Projection: req.Projection, Owner: req.Owner, Checkpoint: next}).Check(); err != nil {
+		return err
+	}
+	return stored.replace(ctx, tx, next, req.Fence, now)
+}
+
+var (
+	checkpointsAfter = table.NewQuery(schema.CheckpointTable, "", "projection", table.Show("projection"))
+	pagedAfter       = table.NewQuery(schema.PagedTable, "", "projection", table.Show("projection"))
+)
+
+// EraseOwner deletes the checkpoints and pages of a locked owner.
+func EraseOwner(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
+	if err := erasePages(ctx, tx, owner); err != nil {
+		return err
+	}
+	return eraseCheckpoints(ctx, tx, owner)
+}
+
+// eraseCheckpoints deletes the owner's part of all projections.
+func eraseCheckpoints(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
+	for after := ""; ; {
+		next := table.Find(checkpointsAfter, schema.CheckpointRow{Projection: after})
+		next.Limit = 1
+		if err := tx.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 {
+			return err
+		}
+		after = next.Row(0).Projection
+		if err := tx.Write(ctx, table.Delete(schema.CheckpointTable, schema.CheckpointRow{Projection: after, Owner: owner.ID}).Write); err != nil {
+			return err
+		}
+	}
+}
+
+// erasePages deletes the owner's pages in all projections.
+func erasePages(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
+	for after := ""; ; {
+		next := table.Find(pagedAfter, schema.PagedRow{Projection: after})
+		next.Limit = 1
+		if err := tx.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 {
+			return err
+		}
+		after = next.Row(0).Projection
+		if err := DeletePages(ctx, tx, after, owner.ID); err != nil {
+			return err
+		}
+	}
+}

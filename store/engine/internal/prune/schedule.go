@@ -1,11 +1,21 @@
 package prune
 
 import (
+	"cmp"
+	"context"
 	"encoding/json"
+	"errors"
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/clockjump"
+	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // scheduleProperty has the passes of [retention.Run].
@@ -238,4 +248,241 @@ func (s schedule) wait(sh shift) time.Duration {
 		}
 	}
 	return max(wait, time.Millisecond)
+}
+
+// A Kind names the records that one scheduled pass looks at. The names are stored.
+type Kind string
+
+// The kinds that [ReadProgress] reports.
+const (
+	KindAnswers  Kind = "answers"
+	KindInbox    Kind = "inbox"
+	KindEffects  Kind = "effects"
+	KindJobs     Kind = "jobs"
+	KindJobIDs   Kind = "job ids"
+	KindEvidence Kind = "evidence"
+)
+
+// These passes find what others have left behind, and what long flows no longer need.
+const (
+	kindSteps     Kind = "steps"
+	kindLeftovers Kind = "leftovers"
+)
+
+// kinds are the records that have a period in the policy. The order of a kind's parts is stored format.
+var kinds = []struct {
+	name   Kind
+	parts  []part
+	period func(retention.Policy) time.Duration
+}{
+	{name: KindAnswers, parts: []part{(*pruning).answers, (*pruning).failures}, period: func(p retention.Policy) time.Duration { return p.Answers }},
+	{name: KindInbox, parts: []part{(*pruning).inbox}, period: func(p retention.Policy) time.Duration { return p.Inbox }},
+	{name: KindEffects, parts: []part{(*pruning).effects, (*pruning).reservedOwners}, period: func(p retention.Policy) time.Duration { return p.Effects }},
+	{name: KindJobs, parts: []part{(*pruning).jobs}, period: func(p retention.Policy) time.Duration { return p.Jobs }},
+	{name: KindJobIDs, parts: []part{(*pruning).jobIDs}, period: periodOfIDs},
+}
+
+var leftoverParts = []part{
+	(*pruning).calls, (*pruning).failures, (*pruning).provisionalLetters, (*pruning).workers, (*pruning).handledLetters, (*pruning).nothing,
+	(*pruning).limitKeys, (*pruning).labels,
+}
+
+const (
+	day = 24 * time.Hour
+
+	// A pass reads each record once, so the passes in a period say how many rows are read for each deleted one.
+	defaultPasses = 16
+	fewestPasses  = 4
+
+	// briefInterval is a delay that is not worth more passes, so periods of a few minutes get fewer than defaultPasses.
+	briefInterval = 15 * time.Second
+	// shortestInterval keeps a policy that deletes at once from keeping the database busy.
+	shortestInterval = 250 * time.Millisecond
+)
+
+// A duty is a pass that a policy asks for again and again. Policies with the same kind and period share their passes.
+type duty struct {
+	kind     Kind
+	period   time.Duration // 0 if the policy's periods don't say what the pass deletes
+	interval time.Duration
+	parts    []part
+}
+
+// intervalOf returns the time between two passes over records with this period. chosen is [retention.Policy].Interval.
+func intervalOf(period, chosen time.Duration) time.Duration {
+	if chosen == 0 {
+		chosen = min(max(period/defaultPasses, briefInterval), day)
+	}
+	return max(min(chosen, period/fewestPasses), shortestInterval)
+}
+
+// dutiesOf returns the passes that a policy asks for.
+//
+// Evidence is found by an index, so its pass is cheap, and comes with the most frequent one. Leftovers are rare, and only a scan
+// finds them, so their passes come once in a period. Both come at least daily. The scan of steps reads a large table, so it follows
+// a longer interval of the jobs.
+func dutiesOf(p retention.Policy) []duty {
+	var all []duty
+	evidence := duty{kind: KindEvidence, interval: day, parts: []part{(*pruning).evidence}}
+	var longest time.Duration
+	for _, k := range kinds {
+		period := k.period(p)
+		if period == 0 {
+			continue
+		}
+		interval := intervalOf(period, p.Interval)
+		all = append(all, duty{kind: k.name, period: period, interval: interval, parts: k.parts})
+		evidence.interval = min(evidence.interval, interval)
+		longest = max(longest, period)
+	}
+	if p.Jobs > 0 {
+		interval := max(min(p.Jobs, day), intervalOf(p.Jobs, p.Interval))
+		all = append(all, duty{kind: kindSteps, interval: interval, parts: []part{(*pruning).steps}})
+	}
+	leftovers := duty{kind: kindLeftovers, interval: day, parts: leftoverParts}
+	if longest > 0 {
+		leftovers.interval = max(min(longest, day), shortestInterval)
+	}
+	return append(all, evidence, leftovers)
+}
+
+// pruneDue is a step of [retention.Run]. It claims the passes that are due, works on those that the handle holds, and stores how far
+// it has come. If there is nothing to do, it reads the schedule, the time and the erasures, and writes at most once an hour.
+func (p *pruning) pruneDue(ctx context.Context) (retention.Pruned, error) {
+	select {
+	case p.stepping <- struct{}{}:
+		defer func() { <-p.stepping }()
+	case <-ctx.Done():
+		return retention.Pruned{}, &store.NotTakenError{Err: countersign.ContextError(ctx)}
+	}
+	s, err := readSchedule(ctx, p.db)
+	if err != nil {
+		return retention.Pruned{}, err
+	}
+	sh := shift{runner: p.runner, duties: dutiesOf(p.policy)}
+	if sh.now, err = p.db.Now(ctx); err != nil {
+		return retention.Pruned{}, err
+	}
+	p.pruned.Wait = time.Nanosecond // as long as there is work left
+	p.pruned.Pass, _ = s.number(sh.duties)
+	if resumed, err := p.resumeErasure(ctx, sh.now); err != nil || resumed {
+		return p.pruned, err
+	}
+	if isChanged, _ := s.claim(sh); isChanged {
+		s, sh.now, err = changeSchedule(ctx, p.Retention, lockPropertyIfFree, sh, func(s *schedule, sh shift) (isChanged bool) {
+			isChanged, p.pruned.Begins = s.claim(sh)
+			return isChanged
+		})
+		if errors.Is(err, errScheduleLocked) { // all processes see a pass become due, and the holder is probably claiming it
+			return retention.Pruned{Pass: p.pruned.Pass, Ends: true, Wait: shortestInterval}, nil
+		}
+		if err != nil {
+			return retention.Pruned{}, err
+		}
+	}
+	p.pruned.Pass, _ = s.number(sh.duties)
+	p.now = sh.now
+	if moves, failure := p.workOn(ctx, s.held(sh)); len(moves) > 0 {
+		s, sh.now, err = changeSchedule(ctx, p.Retention, schema.LockProperty, sh, func(s *schedule, sh shift) (isChanged bool) {
+			for _, m := range moves {
+				s.advance(m, sh.now)
+			}
+			s.confirm(sh)
+			return true
+		})
+		if err := cmp.Or(failure, err); err != nil {
+			return retention.Pruned{}, err
+		}
+	}
+	if len(s.held(sh)) == 0 {
+		p.pruned.Ends = true
+		p.pruned.Wait = s.wait(sh)
+	}
+	return p.pruned, nil
+}
+
+// workOn goes through passes until one has done a step's worth of work, or has failed. It returns the moves up to that one.
+func (p *pruning) workOn(ctx context.Context, moves []move) ([]move, error) {
+	for i := range moves {
+		m := &moves[i]
+		p.next = m.from.Cursor
+		if p.next.Part < 0 || p.next.Part >= len(m.duty.parts) { // another release has other parts
+			p.next = newPart(p.next.Pass, 0)
+		}
+		p.passID = m.from.RunningSince.UnixMicro()
+		isLast, err := p.runParts(ctx, m.duty.parts)
+		if err != nil {
+			return moves[:i+1], err
+		}
+		m.to = p.next
+		m.isLast = isLast
+		if !isLast || p.hasDeleted() {
+			return moves[:i+1], nil
+		}
+	}
+	return moves, nil
+}
+
+func readSchedule(ctx context.Context, r driver.Reader) (schedule, error) {
+	value, err := txn.ReadProperty(ctx, r, schema.PropertyByName, scheduleProperty)
+	return decodeSchedule(value), err
+}
+
+// changeSchedule calls change with the locked schedule and a new time, and returns both.
+func changeSchedule(ctx context.Context, r *Retention, lock *table.Query[schema.PropertyRow], sh shift, change func(*schedule, shift) (isChanged bool)) (s schedule, now time.Time, err error) {
+	err = r.change(ctx, func(ctx context.Context, tx driver.Tx) error {
+		before, err := lockSchedule(ctx, tx, lock)
+		if err != nil {
+			return err
+		}
+		if sh.now, err = tx.Now(ctx); err != nil {
+			return err
+		}
+		s = decodeSchedule(before)
+		if !change(&s, sh) {
+			return nil
+		}
+		value, err := json.Marshal(s)
+		if err != nil {
+			return err
+		}
+		return txn.WriteProperty(ctx, tx, scheduleProperty, before, string(value))
+	})
+	return s, sh.now, err
+}
+
+var (
+	lockPropertyIfFree = table.With(schema.LockProperty, table.SkipLocked)
+	errScheduleLocked  = errors.New("engine: another process has locked the schedule of retention")
+)
+
+// lockSchedule returns the stored schedule, or "" if there is none. If lock has skipped it, the error is errScheduleLocked.
+func lockSchedule(ctx context.Context, tx driver.Tx, lock *table.Query[schema.PropertyRow]) (string, error) {
+	value, err := txn.ReadProperty(ctx, tx, lock, scheduleProperty)
+	if err != nil || value != "" || !lock.Skip {
+		return value, err
+	}
+	value, err = txn.ReadProperty(ctx, tx, schema.PropertyByName, scheduleProperty)
+	if value != "" {
+		return "", errScheduleLocked
+	}
+	return "", err
+}
+
+// ReleasePasses ends the leases that the handle has on scheduled passes. Their cursors stay.
+func ReleasePasses(ctx context.Context, r *Retention) error {
+	_, _, err := changeSchedule(ctx, r, schema.LockProperty, shift{runner: r.runner}, (*schedule).release)
+	return err
+}
+
+// release ends the runner's leases, and reports whether it had any.
+func (s *schedule) release(sh shift) (isChanged bool) {
+	for i := range *s {
+		if p := &(*s)[i]; p.isHeldBy(sh.runner) {
+			p.Runner = ""
+			p.LeaseEnd = sh.now
+			isChanged = true
+		}
+	}
+	return isChanged
 }
