@@ -99,3 +99,113 @@ func DecideErasure(ctx context.Context, db store.Backend, d Decision, q ErasureQ
 	}
 	return erasure.Decide(ctx, storeOf(db), d, q, subjects)
 }
+
+// A DataSubjectErasure says what [EraseDataSubject] has done, or would do. See [model.DataSubjectErasure] for the fields.
+type DataSubjectErasure = model.DataSubjectErasure
+
+// DataSubjectRecords counts the records of a data subject. See [model.DataSubjectRecords] for the fields.
+type DataSubjectRecords = model.DataSubjectRecords
+
+// RecordsWithoutSubject is a result of [ListWithoutSubject]. See [model.RecordsWithoutSubject] for the fields.
+type RecordsWithoutSubject = model.RecordsWithoutSubject
+
+// EraseDataSubject erases exactly the records that carry a data subject: see [github.com/countersign/countersign.WithDataSubject]. It
+// matches no names, times or payloads. Call it until the result IsComplete. It can't be taken back.
+//
+// It removes the subject's schedules, cancels its jobs and flows without undoing or compensating anything, and discards
+// its unpublished messages of relay.Send. Then it deletes payloads, steps, answers, errors, outbox messages and dead
+// letters. The subject's owners go last, with their timers, when none of its work is left that could command them. The
+// ids of jobs, messages and owners stay, so that no work is repeated, and so does a call in doubt, without its data.
+//
+// An owner or a schedule is the subject's only if the program says so, in durable.Machine or in
+// occurrence.ScheduleOptions. The others that the subject's work has created are listed in LeftAlone, and block nothing.
+// Events are untouched.
+//
+// The erasure is not complete while a handler or a relay still works on one of the records, while an owner waits for the
+// publication of one, or while one of the subject's owners has an effect that is due and not published.
+// A job can erase its own subject: pass its handler's context, and it is spared. New work is not refused.
+//
+// What an observer enqueues or sends inherits the Subject of its event. The erasure cancels none of that work, because
+// it can be the clean-up after the event. It lists it in Remains until it has ended, and then erases it. Work for which
+// the observer's handler has named the subject itself is cancelled like any other. If an observer has enqueued the
+// calling job, the erasure does not wait for younger jobs of that kind, which would wait for the caller in turn.
+//
+// The same holds for a job whose unique key names the subject of its context, and for the ticks of a schedule whose id
+// does. Such a schedule stays in Remains until it is removed, or is set again with a DataSubject or the empty subject.
+//
+// To erase only what a dry run has shown, pass its Seen in d. If records have come or gone since, nothing is erased,
+// and the error is a [*ChangedError]. A job's retry or progress is no change, but an owner's commit is.
+// Records that come during the erasure are
+// listed in Remains. To continue, pass the Seen of the last result. Without Seen, the erasure takes all records.
+//
+// Of d it needs the Operator and the Reason. A call that erases something adds one entry to the audit log, with the subject's hash and
+// the counts, besides the entries of each erased owner.
+// With DryRun it needs neither, and changes nothing. After an error or a crash, call it again,
+// with a new Seen or none. progress is called with the number of records that it has dealt with, and can be nil.
+// If it returns false, EraseDataSubject stops.
+//
+// For an empty subject, and for a transaction as db, the error matches [github.com/countersign/countersign.ErrMalformed]. A store that
+// is not built on package engine gets a [*store.UnsupportedError], and a wrapper that hides queues a
+// [*countersign.MalformedError].
+func EraseDataSubject(ctx context.Context, db store.Backend, d Decision, subject string, progress func(done int) bool) (DataSubjectErasure, error) {
+	if err := check(ctx, db); err != nil {
+		return DataSubjectErasure{}, err
+	}
+	return erasure.EraseDataSubject(ctx, storeOf(db), d, subject, progress)
+}
+
+// ListWithoutSubject lists the handlers, and the kinds of jobs and outbox messages, that have records without a data subject.
+// [EraseDataSubject] never touches those, so each should be shared work, or else the program has forgotten to name a subject.
+//
+// It reads all these records, so its time grows with the store. It needs the same store as EraseDataSubject.
+func ListWithoutSubject(ctx context.Context, db store.Backend) ([]RecordsWithoutSubject, error) {
+	if err := check(ctx, db); err != nil {
+		return nil, err
+	}
+	return erasure.ListWithoutSubject(ctx, storeOf(db))
+}
+
+// A TenantErasure says what [EraseTenant] has done, or would do. See [model.TenantErasure] for the fields.
+type TenantErasure = model.TenantErasure
+
+// TenantRecords counts the records of a tenant, apart from its events. See [model.TenantRecords] for the fields.
+type TenantRecords = model.TenantRecords
+
+// EraseTenant erases a namespace, and all that its stored tenants and causes lead to. Call it until the result IsComplete: from then on,
+// none of the jobs and outbox messages that it has found is run or sent. It can't be taken back. It has three phases:
+//
+//  1. It pauses the tenant's job kinds, cancels its jobs and flows without undoing or compensating anything, removes its schedules, and
+//     discards its unpublished outbox messages. That includes the jobs that the tenant has caused in queues without a tenant,
+//     which inherit it for this purpose, unless they have a unique key.
+//     It deletes the rows of new_jobs that ask for such jobs, also those that are dead letters.
+//  2. When no handler or relay holds a lease for any of these, it erases the records outside of the namespace:
+//     those jobs, outbox messages, answers, dead letters and the keys of named limits. Until then it returns with Remains.
+//     The owners of machines with PerTenant go last, and are closed for good.
+//  3. It drops the namespace, with its jobs, events and observers.
+//
+// A call in doubt, such as one that the erasure has interrupted, is not looked up any more. Its record stays for an operator, with the
+// idempotency key and without data, and is among LeftAlone. If you need more than that key to resolve it, do so first: a dry run has it too.
+//
+// Any other owner that the tenant's work has created, and any schedule that it has created in another queue, is among
+// LeftAlone and goes on working.
+//
+// The records of other tenants stay, even if this one has caused them. Nothing is found by a name or a payload, and
+// [TenantErasure].Unknown says which records that misses. Stop recording work for the tenant first: new work is not refused.
+//
+// Of d it needs the Operator and the Reason, which the audit log gets. With DryRun it needs neither, and changes nothing. If you set
+// Seen, it must be that of a dry run for the same tenant.
+//
+// It reads the names and causes of all jobs and outbox messages several times, and writes in small transactions. After an error or a
+// crash, call it again. progress is called after each batch with the number of records that it has stopped or erased, and can be nil.
+// If it returns false, EraseTenant stops.
+//
+// A job of another queue can call it with its handler's context. For a job in the tenant's own queue, and for a transaction as db, the
+// error is a [*countersign.MalformedError]. So it is for a wrapper that hides queues. A store that is not built on
+// package engine gets a
+// [*store.UnsupportedError]. A tenant without records is no error, but has a warning.
+func EraseTenant(ctx context.Context, db store.Backend, d Decision, tenant countersign.Namespace, progress func(done int) bool) (TenantErasure, error) {
+	if err := check(ctx, db); err != nil {
+		return TenantErasure{}, err
+	}
+	return erasure.EraseTenant(ctx, storeOf(db), d, tenant, progress)
+}

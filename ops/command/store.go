@@ -2,16 +2,24 @@ package command
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
+	"os"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/operating/commandhook"
+	"github.com/countersign/countersign/internal/operating/connstring"
 	"github.com/countersign/countersign/internal/operating/printable"
 	"github.com/countersign/countersign/internal/operating/timetext"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/memory"
 )
 
 func verify(ctx context.Context, c *call) (found bool, err error) {
@@ -132,4 +140,160 @@ func (c *call) printPolicy() error {
 		fmt.Fprintf(&sentences, "would delete %s, before %s\n", k, before)
 	}
 	return c.printResult(sentences.String()+"would delete the evidence of deliveries whose contract allows it", inJSON)
+}
+
+// standardInput is the name of the input as a file.
+const standardInput = "-"
+
+func importAll(ctx context.Context, c *call) (_ bool, err error) {
+	if err := c.checkNewDatabase(); err != nil {
+		return false, err
+	}
+	in := c.in
+	if len(c.args) > 0 && c.args[0] != standardInput {
+		if connstring.Is(c.args[0]) && !exists(c.args[0]) {
+			return false, c.misused("the database comes first, and then the file")
+		}
+		file, err := os.Open(c.args[0]) // before the database, so that a wrong path creates nothing
+		if errors.Is(err, os.ErrNotExist) {
+			return false, fmt.Errorf("%w: the last argument must be the export, and the database comes before it", err)
+		}
+		if err != nil {
+			return false, err
+		}
+		defer func() { _ = file.Close() }() // it was only read
+		in = file
+	}
+	metered := &meter{Reader: in, progress: c.progress()}
+	if file, ok := in.(*os.File); ok && isRegular(file) && !c.dryRun {
+		in = exportFile{metered, file}
+	} else {
+		in = metered
+	}
+	if c.dryRun {
+		if err := engine.Import(ctx, memory.New().Store, in); err != nil {
+			return false, err
+		}
+		return false, c.printResult("the export is complete; nothing was imported", result{Result: "imported", DryRun: true})
+	}
+	db, err := c.open(ctx, Create)
+	if err != nil {
+		return false, err
+	}
+	defer func() { err = errors.Join(err, db.Close()) }()
+	target, err := c.engineToFill(db)
+	if err != nil {
+		return false, err
+	}
+	if err := engine.Import(ctx, target, in); err != nil || !c.json {
+		return false, err
+	}
+	return false, c.printJSON(result{Result: "imported"})
+}
+
+func isRegular(file *os.File) bool {
+	info, err := file.Stat()
+	return err == nil && info.Mode().IsRegular()
+}
+
+// An exportFile lets [engine.Import] read a file twice.
+type exportFile struct {
+	*meter
+	file *os.File
+}
+
+// Seek implements [io.Seeker].
+func (f exportFile) Seek(offset int64, whence int) (position int64, err error) {
+	f.bytes, err = f.file.Seek(offset, whence)
+	return f.bytes, err
+}
+
+func migrate(ctx context.Context, c *call) (bool, error) {
+	if err := c.checkNewDatabase(); err != nil {
+		return false, err
+	}
+	if c.program.isBuiltin() {
+		return false, commandhook.Of(&c.program).Migrate(ctx, c.migration())
+	}
+	db, err := c.open(ctx, Create)
+	if err != nil {
+		return false, err
+	}
+	// The backend does not say whether it has changed anything.
+	return false, errors.Join(c.printResult("the tables are now up to date", result{Result: "migrated"}), db.Close())
+}
+
+// migration returns what the hook needs of the call.
+func (c *call) migration() commandhook.Migration {
+	return commandhook.Migration{
+		Database: c.database,
+		Tables:   c.tables,
+		DryRun:   c.dryRun,
+		Shard:    c.shard,
+		Backfill: c.backfill,
+		Open:     func(ctx context.Context) (io.Closer, error) { return c.open(ctx, Read) },
+		Create:   func(ctx context.Context) (io.Closer, error) { return c.open(ctx, Create) },
+		Print:    func(sentence string, r result) error { return c.printResult(sentence, r) },
+		Note:     c.note,
+		Misused:  c.misused,
+	}
+}
+
+func confirmKeys(ctx context.Context, c *call) (_ bool, err error) {
+	switch {
+	case c.keys == "":
+		return false, c.misused("-keys must name the database that has the keys")
+	case c.reason == "" || c.reason == placeholderReason:
+		return false, c.misused("-reason must say why")
+	}
+	other := call{command: c.command, options: options{tables: c.keysTables, json: c.json}, program: c.program, names: c.names, errs: c.errs}
+	other.database, err = c.names.Normalise(c.keys)
+	if err != nil {
+		return false, fmt.Errorf("the key store: %w", err)
+	}
+	if err := other.checkConnectionStrings(); err != nil {
+		return false, err
+	}
+	keys, err := other.open(ctx, Write)
+	if err != nil {
+		return false, fmt.Errorf("the key store: %w", err)
+	}
+	defer func() { err = errors.Join(err, keys.Close()) }()
+	req := countersign.ConfirmKeyStore{Keys: store.Wrap(keys), Replace: c.replace, Operator: c.operator, Reason: c.reason}
+	if err := store.Wrap(c.db).ConfirmKeyStore(ctx, req); err != nil {
+		return false, err
+	}
+	return false, c.printResult("the store is bound to this key store", result{Result: "bound"})
+}
+
+var repairRetentionCommand = command{
+	name: "repair-retention", about: "Accept new messages again after the clock was ahead. It lowers the retention watermarks that are in the future.", example: `-reason "the clock was a year ahead" shop.db`,
+	access: Write, run: repairRetention, flags: acting,
+}
+
+// A loweredMark is an [ops.LoweredMark] in JSON.
+type loweredMark struct {
+	ops.LoweredMark
+	DryRun bool `json:"dry_run,omitzero"`
+}
+
+func repairRetention(ctx context.Context, c *call) (bool, error) {
+	if !c.dryRun && (c.reason == "" || c.reason == placeholderReason) {
+		return false, c.misused("-reason must say why")
+	}
+	marks, err := ops.RepairRetention(ctx, c.db, ops.RetentionRepair{Operator: c.operator, Reason: c.reason, DryRun: c.dryRun, NotBefore: time.Now()})
+	verb := "lowered"
+	if c.dryRun {
+		verb = "would lower"
+	}
+	for _, m := range marks {
+		sentence := fmt.Sprintf("%s the watermark of %s %q from %s to %s", verb, m.Kind, m.Name, m.From.Format(time.RFC3339), m.To.Format(time.RFC3339))
+		if printErr := c.printResult(sentence, loweredMark{m, c.dryRun}); printErr != nil {
+			return false, errors.Join(err, printErr)
+		}
+	}
+	if len(marks) == 0 && err == nil && !c.json {
+		fmt.Fprintln(c.out, "no retention watermark is in the future")
+	}
+	return false, err
 }

@@ -1,15 +1,18 @@
 package console
 
 import (
+	"context"
 	"slices"
 	"strconv"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/operating/storage"
 	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/actionrule"
 )
 
 const maxSectionRows = 15 // of each kind of places, while the overview shows all kinds
@@ -199,4 +202,90 @@ func pageOf[Row any](all []Row, position, here string) ([]Row, pager) {
 		p.NextURL = extend(here, "from", strconv.Itoa(from+pageSize))
 	}
 	return all[from:min(from+pageSize, len(all))], p
+}
+
+// readModelsKind stands for a kind of places in the link of the overview that has both projections and observers.
+const readModelsKind = "read_models"
+
+const readModelsTitle = "Read models"
+
+var readModelsLink = link("page", "overview", "kind", readModelsKind)
+
+// isOfKind reports whether a place belongs on the overview of a kind. The empty kind is all.
+func isOfKind(p ops.Place, kind string) bool {
+	return kind == "" || p.Kind == kind || (kind == readModelsKind && backlog.Place(p).IsReadModel())
+}
+
+// HasReadModels reports whether the section is that of the projections, or that of the observers.
+func (s section) HasReadModels() bool { return backlog.Place{Kind: s.Kind}.IsReadModel() }
+
+// addProgress keeps the progress of the tenant that is furthest behind.
+func (g *group) addProgress(p ops.Place) {
+	if p.CatchingUp && (!g.CatchingUp || p.Progress < g.Progress) {
+		g.CatchingUp = true
+		g.Progress = p.Progress
+	}
+}
+
+// Lag returns the cell with a read model's lag.
+func (g *group) Lag() button {
+	cell := g.Cell(g.Waiting, "waiting")
+	cell.Label = backlog.Place(g.Place).MarkEstimate(cell.Label)
+	return cell
+}
+
+// Percentage returns the text beside the progress bar.
+func (g *group) Percentage() string { return backlog.Place(g.Place).DescribeProgress() }
+
+// HasCaughtUp reports whether the group is a read model for which nothing waits.
+func (g *group) HasCaughtUp() bool { return backlog.Place(g.Place).HasCaughtUp() }
+
+// A kindPause is a notice of the overview: a job kind is paused for new tenants.
+type kindPause struct {
+	ops.KindPause
+	Label   string
+	Buttons []button
+}
+
+// kindPauses returns the notices for the kind with a name, or for all.
+func (r *request) kindPauses(name string) (notices []kindPause, _ error) {
+	ctx, cancel := context.WithTimeout(r.Context(), r.store.timeout)
+	defer cancel()
+	all, err := ops.ListKindPauses(ctx, r.store.shown)
+	for _, p := range all {
+		if name != "" && name != p.Trigger {
+			continue
+		}
+		notice := kindPause{KindPause: p, Label: inspect.Label(p.Trigger)}
+		if r.operator.MayAct {
+			notice.Buttons = []button{{Label: verbs[ops.Resume].BulkLabel, URL: allTenantsLink(p.Trigger, ops.Resume)}}
+		}
+		notices = append(notices, notice)
+	}
+	return notices, err
+}
+
+// allTenantsLink leads to the preview of an action for a job kind in all tenants.
+func allTenantsLink(trigger string, action ops.Action) string {
+	return bulkLink(ops.Filter{Kind: countersign.TriggerSubject, Name: inspect.ExactName(trigger)}, action)
+}
+
+// doForNewTenants begins or ends the pauses for new tenants that belong to a bulk action, and notes them in the page.
+// They come after the last part of its records.
+func (p *bulkPage) doForNewTenants(r *request, isDryRun bool) error {
+	if p.IsSelection || p.MoreURL != "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), r.store.timeout)
+	defer cancel()
+	d := ops.Decision{Action: p.action, Operator: r.operator.Name, Reason: p.Form.Reason, DryRun: isDryRun}
+	kinds, err := ops.DoForNewTenants(ctx, r.store.shown, d, p.Filter)
+	p.NewTenants = actionrule.NewTenantsNote(p.action, len(kinds))
+	p.isNewTenantsDone = err == nil && !isDryRun
+	return err
+}
+
+// HasWork reports whether the form has something to send.
+func (p *bulkPage) HasWork() bool {
+	return len(p.Progress.Remaining) > 0 || (p.NewTenants != "" && !p.isNewTenantsDone) || p.Form.Objection != ""
 }

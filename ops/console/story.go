@@ -2,6 +2,7 @@ package console
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -291,4 +292,237 @@ func tree(items []ops.Item, records map[countersign.Subject]record, colours map[
 		add(item.Subject, 0)
 	}
 	return nodes
+}
+
+// addCards gives each problem of a story one card. hasHeading says that the page is that of the story's first record.
+func (data *storyPage) addCards(r *request, story ops.Story, problems *digest.Problems, hasHeading bool) {
+	own := data.Record
+	own.Note = problems.Note(own.Subject, own.Note)
+	if v := data.Verdict; v != nil {
+		sharesCard := hasHeading && !v.IsOwn && problems.Of(own.Subject) == problems.Of(v.Record.Subject)
+		if sharesCard {
+			v.Record.Note = strings.TrimSpace(v.Record.Note + " " + own.Note)
+			own.Note = ""
+			if shortError(own.Error) == v.Record.Error { // a record's own page has its whole error
+				v.Record.Error = own.Error
+			}
+		}
+		v.Record.Error = problems.CardError(v.Record.Subject, v.Record.Error)
+		if sharesCard {
+			v.OwnError = problems.CardError(own.Subject, own.Error)
+			own.Error = ""
+		}
+	}
+	if hasHeading && (data.Verdict == nil || !data.Verdict.IsOwn) {
+		own.Error = problems.CardError(own.Subject, own.Error)
+		switch {
+		case own.Error == "" && story.Items[0].HeldDescendants > 0: // the problem is a descendant's, which has the card
+			data.Caveat = strings.TrimSpace(data.Caveat + " " + own.Note)
+		case own.Error != "" || own.Note != "":
+			data.Own = &own
+		}
+	}
+	for _, other := range r.rows(story.Items[1:]) {
+		isStuck := stateOf(other.State).Tone == bad || (other.State == "paused" && story.Verdict.State != "paused")
+		hasCard := other.Subject == story.Verdict.Subject || waitsForCall(other, story.Items)
+		if len(data.Stuck) < maxConcerns && isStuck && !hasCard {
+			other.Error = problems.CardError(other.Subject, shortError(other.Error))
+			data.Stuck = append(data.Stuck, other)
+		}
+	}
+}
+
+// waitsForCall reports whether a job is in doubt about a call among the items. The call has the buttons that help.
+func waitsForCall(job record, items []ops.Item) bool {
+	return job.State == "in_doubt" && slices.ContainsFunc(items, func(i ops.Item) bool {
+		return i.Cause == job.Subject && slices.Contains(i.Actions, ops.Found)
+	})
+}
+
+// A verdictCard is the data of the template "verdict".
+type verdictCard struct {
+	Text     string
+	Footnote string // about the limits of the search
+	Tone     tone
+	Icon     string
+	Record   record // that decides, with the buttons that help
+	Call     string // how the other system knows a call in doubt
+	OwnError string // of the page's own record, if that has the same problem in other words
+
+	IsOwn bool // the record is the one whose story the page shows
+}
+
+// verdictTones are those of the verdicts that don't need attention. The others are neutral.
+var verdictTones = map[string]tone{"done": good, "running": busy, "waiting": busy, "retrying": warning, "failed": warning}
+
+// verdictOf returns nil for a story without a verdict.
+func (r *request) verdictOf(story ops.Story) *verdictCard {
+	v := story.Verdict
+	at := slices.IndexFunc(story.Items, func(i ops.Item) bool { return i.Subject == v.Subject })
+	if at < 0 {
+		return nil
+	}
+	card := &verdictCard{Tone: neutral, Icon: "search", Record: r.rows(story.Items[at : at+1])[0], IsOwn: at == 0}
+	card.Text, card.Footnote = digest.Headline(v)
+	card.Record.Note = digest.NewProblems(story).Note(v.Subject, card.Record.Note)
+	if known, hasTone := verdictTones[v.State]; hasTone {
+		card.Tone = known
+	}
+	if v.NeedsAttention {
+		card.Tone = bad
+	}
+	switch card.Tone {
+	case good:
+		card.Icon = "check"
+	case warning, bad:
+		card.Icon = "alert"
+	case busy, neutral:
+		card.Icon = card.Record.Kind
+	}
+	if !card.IsOwn { // its own story has all of it
+		card.Record.Error = shortError(card.Record.Error)
+	}
+	if v.State == "paused" {
+		card.Record.Buttons = r.resumeButtons(story.Items, story.Items[at])
+	}
+	if slices.Contains(story.Items[at].Actions, ops.Found) {
+		card.Call = callOf(story, v.Subject)
+	}
+	return card
+}
+
+// offerRetryOfAll adds the retry of a flow to a verdict about another record, if the flow waits for several held ones.
+// A search needs that, because it has no heading with the flow's own buttons. card can be nil.
+func (r *request) offerRetryOfAll(card *verdictCard, flow ops.Item) {
+	if card == nil || card.IsOwn || flow.HeldDescendants < 2 || !r.operator.MayAct {
+		return
+	}
+	all := button{Label: "Retry all " + count(flow.HeldDescendants, "held flow", "held flows"), URL: actionLink(flow.Subject, ops.Retry)}
+	for i, b := range card.Record.Buttons {
+		if b.URL == actionLink(card.Record.Subject, ops.Retry) {
+			all.IsPrimary = b.IsPrimary && len(flow.OldDescendants) == 0
+			card.Record.Buttons[i].IsPrimary = false
+		}
+	}
+	card.Record.Buttons = slices.Insert(card.Record.Buttons, 0, all)
+}
+
+// resumeButtons returns the buttons of the paused job kind for which a job waits.
+func (r *request) resumeButtons(items []ops.Item, job ops.Item) []button {
+	at := slices.IndexFunc(items, func(i ops.Item) bool { return i.State == "paused" && i.Name == job.Name && i.Tenant == job.Tenant })
+	if at < 0 {
+		return nil
+	}
+	return r.record(items[at]).Buttons
+}
+
+// Beside the timeline, each record has a line from its first entry to its last one, which branches off the line of its cause.
+// Each row draws its own part, because only the browser knows how high a row is.
+const (
+	maxLanes   = 5 // further records share the last one
+	numColours = 6 // the classes c1 to c6 in the style sheet
+	laneWidth  = 16
+	nodeY      = 22
+)
+
+// A graph is the part of the drawing that belongs to one row.
+type graph struct {
+	Lines  []graphLine
+	Branch string // a path from the cause's lane to the node
+	X      int    // of the node
+	Colour int    // of the node and the branch
+}
+
+type graphLine struct {
+	X, Colour int
+	From, To  string
+}
+
+// A thread is the line of one record. Position 2n is the upper edge of row n, and 2n+1 is its node.
+type thread struct {
+	from, to     int
+	lane, colour int
+}
+
+func (t *thread) x() int { return t.lane*laneWidth + laneWidth/2 + 2 }
+
+// drawGraph sets the graphs of the rows. It returns the colours of the records, and the width in pixels.
+func drawGraph(rows []timelineRow, causes map[countersign.Subject]countersign.Subject) (map[countersign.Subject]int, int) {
+	bySubject := map[countersign.Subject]*thread{}
+	var threads []*thread
+	reach := func(s countersign.Subject, position int) *thread {
+		t := bySubject[s]
+		if t == nil {
+			t = &thread{from: position, colour: len(threads)%numColours + 1}
+			bySubject[s] = t
+			threads = append(threads, t)
+		}
+		t.to = position
+		return t
+	}
+	hasEntries := map[countersign.Subject]bool{}
+	for _, row := range rows {
+		hasEntries[row.Record.Subject] = row.Entry != nil
+	}
+	branches := map[int]*thread{} // by row
+	for i, row := range rows {
+		if row.Entry == nil {
+			continue
+		}
+		if cause := causes[row.Subject]; bySubject[row.Subject] == nil && hasEntries[cause] && cause != row.Subject {
+			branches[i] = reach(cause, 2*i)
+		}
+		reach(row.Subject, 2*i+1)
+	}
+	lanes := assignLanes(threads)
+	for i := range rows {
+		g := &rows[i].Graph
+		g.Lines = linesOfRow(threads, i)
+		if rows[i].Entry == nil {
+			continue
+		}
+		own := bySubject[rows[i].Subject]
+		g.X = own.x()
+		g.Colour = own.colour
+		if cause := branches[i]; cause != nil {
+			g.Branch = fmt.Sprintf("M%d 0C%[1]d %d %d %d %[3]d %[5]d", cause.x(), nodeY*3/4, g.X, nodeY/4, nodeY)
+		}
+	}
+	colours := map[countersign.Subject]int{}
+	for s, t := range bySubject {
+		colours[s] = t.colour
+	}
+	return colours, lanes*laneWidth + 4
+}
+
+// assignLanes gives each thread the first free lane, and returns the number of lanes. The threads are in the order of their beginnings.
+func assignLanes(threads []*thread) int {
+	var ends []int
+	for _, t := range threads {
+		t.lane = slices.IndexFunc(ends, func(end int) bool { return end < t.from-1 })
+		if t.lane < 0 && len(ends) < maxLanes {
+			ends = append(ends, 0)
+		}
+		if t.lane < 0 {
+			t.lane = len(ends) - 1
+		}
+		ends[t.lane] = max(ends[t.lane], t.to)
+	}
+	return len(ends)
+}
+
+func linesOfRow(threads []*thread, row int) []graphLine {
+	var lines []graphLine
+	var isFull [maxLanes]bool
+	for _, t := range threads {
+		from := max(t.from, 2*row)
+		to := min(t.to, 2*row+2)
+		if from >= to || isFull[t.lane] {
+			continue
+		}
+		isFull[t.lane] = to-from == 2
+		heights := [...]string{"0", fmt.Sprint(nodeY), "100%"}
+		lines = append(lines, graphLine{X: t.x(), Colour: t.colour, From: heights[from-2*row], To: heights[to-2*row]})
+	}
+	return lines
 }

@@ -3,11 +3,16 @@ package erasure
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/flowstore"
+	"github.com/countersign/countersign/internal/inspect"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
 )
 
@@ -225,5 +230,239 @@ func (n *node) isShared() bool { return n.job != nil && n.match == noMatch && n.
 func (n *node) protectShared() {
 	if n.isShared() && !record.HasEnded(n.job.Occurrence) && n.obstacle == "" {
 		n.obstacle = obstacleShared
+	}
+}
+
+// A match says how the names of a record have an id.
+type match int
+
+const (
+	noMatch match = iota
+	partMatch
+	wholeMatch
+)
+
+func matchOf(names []string, id string) match {
+	switch {
+	case slices.Contains(names, id), slices.Contains(names, inspect.WithoutCaller(id)):
+		return wholeMatch
+	case slices.ContainsFunc(names, func(name string) bool { return inspect.HasCaller(name, id) }):
+		return wholeMatch
+	case slices.ContainsFunc(names, func(name string) bool { return inspect.HasPart(name, id) }):
+		return partMatch
+	}
+	return noMatch
+}
+
+// namesOfSubject returns the ids in a subject that the application has chosen for one record. The names of handlers, gates and job
+// kinds are not among them, and neither are the library's prefixes. An application can set any other text as a cause.
+func namesOfSubject(s countersign.Subject) []string {
+	kind, names, err := s.Parse()
+	if err != nil {
+		return []string{string(s)}
+	}
+	switch kind {
+	case countersign.TriggerSubject:
+		return nil
+	case countersign.OwnerSubject:
+		return []string{nameOfOwner(names[0])}
+	case countersign.EffectSubject:
+		return []string{nameOfOwner(names[0]), names[1]}
+	case countersign.DeliverySubject:
+		if job, _, isCall := jobstep.ParseCallKey(names[0]); isCall {
+			return []string{job}
+		}
+		return []string{names[0][strings.Index(names[0], ":")+1:]}
+	}
+	return names[len(names)-1:]
+}
+
+func nameOfOwner(owner string) string {
+	if id, hasNoKey := strings.CutPrefix(owner, reserved.OwnerOfMessage("")); hasNoKey {
+		return id
+	}
+	return reserved.KeyOf(owner)
+}
+
+// namesOfJob returns the id and the keys of a job. For a child, these are its parent's id and its step.
+func namesOfJob(job inspect.ErasableJob) []string {
+	parent, step, isChild := jobstep.ParseChildID(job.IdempotencyID)
+	switch {
+	case job.Schedule != "" && inspect.IsNamed(job.Trigger, job.Schedule): // the schedule is named after its job kind
+		return []string{job.LimitKey}
+	case job.Schedule != "":
+		return []string{job.Schedule, job.LimitKey}
+	case isChild:
+		_, step = flowstore.ParseStepKey(step)
+		return []string{parent, step, job.UniqueKey, job.OrderKey, job.LimitKey}
+	}
+	return []string{job.IdempotencyID, job.UniqueKey, job.OrderKey, job.LimitKey}
+}
+
+// jobsNamedIn returns the jobs whose ids are parts of some names.
+func jobsNamedIn(names []string) (jobs []countersign.Subject) {
+	for _, name := range names {
+		for part := range strings.FieldsFuncSeq(name, inspect.IsSeparator) {
+			if len(part) == record.JobIDDigits && record.IsHex(part) {
+				jobs = append(jobs, record.JobSubject(part))
+			}
+		}
+	}
+	return jobs
+}
+
+// namedIn returns the keys of the edges from the jobs and publications whose ids are parts of some names.
+func namedIn(names []string) []countersign.Subject {
+	keys := jobsNamedIn(names)
+	for _, name := range names {
+		for _, id := range inspect.UUIDsIn(name) {
+			keys = append(keys, publicationKey(id))
+		}
+	}
+	return keys
+}
+
+// publicationKey stands for an outbox message in the edges. Its receivers know only this id, which is a hash of its subject.
+func publicationKey(id string) countersign.Subject { return countersign.Subject("publication " + id) }
+
+var (
+	digitRuns   = regexp.MustCompile(`[0-9]+`)
+	addresses   = regexp.MustCompile(`[\pL\pN._%+-]+@[\pL\pN-]+(\.[\pL\pN-]+)+`)
+	tokens      = regexp.MustCompile(`_[0-9A-Za-z]{10,}`) // as in cus_NffrFeUfNV2Hib
+	generatedID = regexp.MustCompile(`^[A-Z2-7]{26}$`)    // by rand.Text, for a job that is recorded without an id
+)
+
+// shapeOf returns what "customer-7" and "customer-70" have in common, or two mail addresses.
+func shapeOf(name string) string {
+	name = addresses.ReplaceAllString(name, "ADDRESS")
+	for _, id := range inspect.UUIDsIn(name) {
+		name = strings.ReplaceAll(name, id, "0")
+	}
+	name = tokens.ReplaceAllString(name, "_0")
+	return digitRuns.ReplaceAllString(name, "0")
+}
+
+// hasOtherID reports whether a name has a part with the shape of id. The names must not have id itself. The shape of a number or a UUID
+// does not say whether it is that of a person or of an order, so no name has another such id. This is never a reason to erase.
+func hasOtherID(names []string, id string) bool {
+	shape := shapeOf(id)
+	isBare := strings.TrimFunc(shape, func(r rune) bool { return r == '0' || inspect.IsSeparator(r) }) == ""
+	return !isBare && slices.ContainsFunc(names, func(name string) bool { return inspect.HasPart(shapeOf(name), shape) })
+}
+
+func isNumber(id string) bool { return strings.Trim(id, "0123456789") == "" }
+
+// isChosenName reports whether the application has chosen a name, and has not made it from the id of a job.
+func isChosenName(name string) bool {
+	return name != "" && !generatedID.MatchString(name) && len(jobsNamedIn([]string{name})) == 0
+}
+
+// A name that has the id only as a part can be somebody else's: "acme" is a part of "acme-north". An erasure can't be taken back, so
+// such a record is only erased if the caller confirms the plan. The same goes for the records that only it leads to.
+
+// markCertain marks the records that are the person's by more than a part of a name.
+func (p *planner) markCertain() {
+	for _, n := range p.order {
+		if n.match == wholeMatch || n.isFresh || n.isCaller || n.isChosen {
+			n.markCertain()
+		}
+	}
+}
+
+// markCertain marks a record, and what it includes or has caused. A cause is not enough to end a job whose name may be a neighbour's.
+func (n *node) markCertain() {
+	if n.isCertain {
+		return
+	}
+	n.isCertain = true
+	for _, below := range n.children {
+		switch {
+		case n.includes(below) || below.match != partMatch:
+			below.markCertain()
+		case below.job == nil || record.HasEnded(below.job.Occurrence): // what it has caused can be a neighbour's
+			below.isCertain = true
+		}
+	}
+}
+
+func (n *node) needsConfirmation() bool { return n.needsErasure() && !n.isCertain }
+
+// countParts counts the names that have the id as a part, and are the only reason to erase something.
+func (p *planner) countParts() (count int) {
+	for _, n := range p.order {
+		if n.match == partMatch && n.leadsToErasure(map[*node]bool{}) {
+			count++
+		}
+	}
+	return count
+}
+
+// leadsToErasure reports whether a record, or one below it, needs a confirmation.
+func (n *node) leadsToErasure(visited map[*node]bool) bool {
+	if visited[n] {
+		return false
+	}
+	visited[n] = true
+	return n.needsConfirmation() || slices.ContainsFunc(n.children, func(below *node) bool { return below.leadsToErasure(visited) })
+}
+
+// A job that deletes an account is often named after that account, and so finds itself. It can't be erased while it runs, and it may run
+// until the erasure is complete. So it is left alone, together with all that it needs to finish, and the result names it.
+
+// callersOf returns the jobs whose handler a context may belong to. A consumer of jobs has their ids only in its cause.
+func callersOf(ctx context.Context) []countersign.Subject {
+	if id := jobstep.RunningJob(ctx); id != "" {
+		return []countersign.Subject{record.JobSubject(id)}
+	}
+	return jobsNamedIn(namesOfSubject(countersign.CauseOf(ctx)))
+}
+
+// isCalledBy reports whether a record is the running job that has asked for the search.
+func (p *planner) isCalledBy(n *node) bool {
+	return n.job != nil && n.job.State == occurrence.InProgress && slices.Contains(p.callers, n.subject)
+}
+
+// spareCaller takes the calling job out of the erasure, if the walk has met it.
+func (p *planner) spareCaller() {
+	for _, n := range p.order {
+		if p.isCalledBy(n) {
+			p.spare(n, n)
+		}
+	}
+}
+
+// spare leaves a record alone because of the calling job, and so all that is erased together with that record: the steps, calls and
+// children of a job, and the flow whose child it is. What these have caused is still erased.
+func (p *planner) spare(n, caller *node) {
+	if n.isCaller {
+		return
+	}
+	if n.needsErasure() {
+		p.records--
+	}
+	p.isPartial = p.isPartial || n.obstacle == obstacleUnsearched
+	p.caller = caller.subject
+	n.isCaller = true
+	n.isTaken = false
+	n.isListed = false
+	n.obstacle = ""
+	n.why = fmt.Sprintf(whyOfCaller, caller.subject)
+	if n == caller {
+		n.why = whyCaller
+	}
+	p.passed = slices.Insert(p.passed, 0, n)
+	for _, below := range n.children {
+		if n.includes(below) {
+			p.spare(below, caller)
+		}
+	}
+	for _, above := range p.order {
+		switch {
+		case !slices.Contains(above.children, n) || !above.includes(n):
+		case above.job != nil:
+			p.spare(above, caller)
+		default: // a schedule, which would go on if it were spared
+			above.holdBack(obstacleIncludes, n)
+		}
 	}
 }

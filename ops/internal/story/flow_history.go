@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
@@ -231,4 +233,139 @@ func (h *history) correctItem(i *model.Item) {
 		return
 	}
 	record.RemoveAction(i, model.Undo)
+}
+
+// This file is about the waits of a flow, and above all flow.First.
+
+const mostSourcesNamed = 8
+
+// sourceInWords returns "" for the zero value.
+func sourceInWords(s flowstore.Source) string {
+	switch {
+	case s.Signal != "":
+		return fmt.Sprintf("signal %q", s.Signal)
+	case s.Child != "":
+		return fmt.Sprintf("child %q", s.Child)
+	}
+	return ""
+}
+
+func sourcesInWords(sources []flowstore.Source) string {
+	var names []string
+	for _, s := range sources[:min(len(sources), mostSourcesNamed)] {
+		names = append(names, sourceInWords(s))
+	}
+	if more := len(sources) - len(names); more > 0 {
+		names = append(names, fmt.Sprint(more, " more"))
+	}
+	return strings.Join(names, " or ")
+}
+
+// winnerOf returns the zero value unless the step is a First that has a winner.
+func winnerOf(s flowstore.Step) flowstore.Source {
+	if s.Outcome == nil {
+		return flowstore.Source{}
+	}
+	return s.Outcome.Winner
+}
+
+// hasTimedOut reports whether a First has reached its time limit. That is one of the things that it waits for, and no failure.
+func hasTimedOut(s flowstore.Step) bool {
+	return s.Kind == flowstore.KindFirst && s.Outcome != nil && s.Outcome.Failure != nil && slices.Contains(s.Outcome.Failure.Names, flowstore.NameTimeout)
+}
+
+// waitOfFirst returns the reason with which the job of an open First waits.
+func waitOfFirst(s flowstore.Step) jobwait.Wait {
+	switch {
+	case len(s.AwaitedSignals()) > 0:
+		return jobwait.Signal
+	case len(s.Sources) > 0:
+		return jobwait.Children
+	}
+	return jobwait.Sleeping
+}
+
+// currentStep returns the step in which the flow is on its way forward, or the zero value.
+func (h *history) currentStep() flowstore.Step {
+	at := slices.IndexFunc(h.Steps, func(s flowstore.Step) bool { return s.Position == h.last })
+	if at < 0 || !h.isGoingForward() || h.Steps[at].Outcome != nil {
+		return flowstore.Step{}
+	}
+	return h.Steps[at]
+}
+
+func (h *history) isGoingForward() bool {
+	return !record.HasEnded(h.job) && h.Cancel == nil && h.Undoing == nil
+}
+
+// usesSignals reports whether a signal is likely to be of use. A loop can look for one in each round, and never be seen waiting.
+func (h *history) usesSignals() bool {
+	awaitsSignal := func(s flowstore.Step) bool { return len(s.AwaitedSignals()) > 0 }
+	return h.Head.Signals > 0 || slices.ContainsFunc(h.Steps, awaitsSignal) || slices.ContainsFunc(h.Earlier, awaitsSignal)
+}
+
+// The store accepts a cancellation before it knows whether the flow will be undone. This file says what can happen
+// instead.
+
+const (
+	noteOfOvertaken = "It was cancelled, but an irreversible step has succeeded. " +
+		"Nothing is undone, and it ends instead of beginning another round."
+	warningOfHeld = "It is held, and can stay held with its steps not undone, " +
+		"until you fix the cause and retry it, or give its step an outcome."
+	warningOfHeldChild = "It waits for a child that is held. " +
+		"That child can stay held, and this flow's steps are not undone until it has ended."
+	warningOfDoubt = "One of its calls is in doubt, and its steps are not undone until that call is settled."
+)
+
+// undoWarning returns the UndoWarning for the item of an unfinished flow.
+func (h *history) undoWarning() string {
+	switch {
+	case h.isOvertaken():
+		return noteOfOvertaken
+	case h.IsIrreversible: // the store refuses the undo, and says why
+		return ""
+	case !h.job.HeldSince.IsZero():
+		return strings.TrimSpace(h.irreversibleUnderWay() + " " + warningOfHeld)
+	case h.awaitsHeldChild():
+		return strings.TrimSpace(h.irreversibleUnderWay() + " " + warningOfHeldChild)
+	case h.awaitsCallInDoubt():
+		return strings.TrimSpace(h.irreversibleUnderWay() + " " + warningOfDoubt)
+	}
+	return h.irreversibleUnderWay()
+}
+
+// awaitsHeldChild reports whether the flow's current wait is for a held child. A claim outdates a wait.
+func (h *history) awaitsHeldChild() bool {
+	return h.Wait != nil && h.Wait.Epoch == h.job.Epoch && h.Wait.HeldChild != ""
+}
+
+// awaitsCallInDoubt reports whether the flow waits for a call whose outcome is unknown. While the flow runs, such a
+// call can simply be under way.
+func (h *history) awaitsCallInDoubt() bool {
+	if h.job.State == occurrence.InProgress {
+		return false
+	}
+	for _, s := range h.Steps {
+		if s.Outcome == nil && s.IsInDoubt() {
+			return true
+		}
+	}
+	return false
+}
+
+// irreversibleUnderWay warns of an irreversible step whose outcome a cancelled flow waits for, or returns "". It
+// follows the rules of package flow, which tries no other step again: a failed transaction has had no effect, for
+// example.
+func (h *history) irreversibleUnderWay() string {
+	if h.Undoing != nil {
+		return ""
+	}
+	for _, s := range h.Steps {
+		maySucceed := s.Outcome == nil && (s.IsBegun || s.IsInDoubt() || s.Child != nil)
+		if s.IsIrreversible && maySucceed {
+			return fmt.Sprintf("Its irreversible step %q is under way, and is finished first. "+
+				"If that step succeeds, the flow goes on, and nothing is undone.", s.Name)
+		}
+	}
+	return ""
 }

@@ -4,14 +4,16 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/inspect"
-	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops/internal/record"
@@ -127,88 +129,6 @@ func withTrace(text, trace string) string {
 	return strings.TrimPrefix(text, ", ")
 }
 
-func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error) {
-	d, err := t.ReadDelivery(ctx, key)
-	if err != nil {
-		return relatives{}, err
-	}
-	if d.NewJob.Key != "" {
-		return t.tellNewJob(ctx, d)
-	}
-	if _, _, isCall := jobstep.ParseCallKey(key); isCall {
-		t.item(d.Item)
-		t.addCall(d)
-		return relatives{cause: d.Item.Cause}, nil
-	}
-	if err := t.addJobOfDelivery(ctx, key, &d); err != nil {
-		return relatives{}, err
-	}
-	t.item(d.Item)
-	s := d.Item.Subject
-	t.addRefusals(d.Refused)
-	r := d.Record
-	t.add(model.Entry{At: r.ReceivedAt, Subject: s, Stage: stageRequest, What: "received", Detail: fmt.Sprintf("%s since then, last as %s", wording.Plural(r.Deliveries, "time"), r.Delivery)})
-	t.add(model.Entry{At: r.KeySince, Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})
-	if hasEarlierAttempt(r) {
-		t.add(model.Entry{
-			At: r.ReceivedAt, Subject: s, Stage: stageEffect, What: "attempted", Detail: firstTime + ", at this time or later", Failed: true,
-		})
-	}
-	t.addAttempt(r, stageEffect)
-	if err := t.addLetters(ctx, d.Letters); err != nil {
-		return relatives{}, err
-	}
-	t.addHandled(d.Item)
-	t.addEvidence(r)
-	related := relatives{cause: d.Item.Cause, from: r.ReceivedAt, until: r.EvidencedAt, id: record.JobOf(key)}
-	if r.Key == "" {
-		related.others = handledMessages(d.Letters)
-	}
-	if r.AcknowledgedAt.After(related.until) { // the local transaction comes after the evidence
-		related.until = r.AcknowledgedAt
-	}
-	return related, nil
-}
-
-// hasEarlierAttempt reports whether a gate has made an attempt before its latest one. A replay or a retry resets the
-// number of attempts, but not that of denials.
-func hasEarlierAttempt(r ack.Record) bool {
-	return r.Attempts > 1 || r.Denials > 1 || r.Denials == 1 && !r.Denied && r.Attempts > 0
-}
-
-// addAttempt adds the latest attempt of a delivery, and its latest reservation. A later delivery reserves it again, also if it makes no
-// attempt.
-func (t *teller) addAttempt(r ack.Record, stage string) {
-	reserved := model.Entry{At: r.ReservedAt, Subject: record.DeliverySubject(r.Key), Stage: stage, What: "reserved", By: r.Owner}
-	attempt := fmt.Sprintf("attempt %d, %s", r.Attempts, r.Attempt)
-	if r.AttemptedAt.IsZero() { // release 1c69713 does not store that time
-		reserved.Detail = attempt
-	}
-	t.add(reserved)
-	attempted := model.Entry{At: r.AttemptedAt, Subject: reserved.Subject, Stage: stage, What: "attempted", Detail: attempt}
-	if r.EvidencedAt.IsZero() {
-		attempted.Error = r.Reason
-		attempted.Failed = r.Reason != ""
-	}
-	t.add(attempted)
-}
-
-// addJobOfDelivery sets the cause of a delivery whose message is a job: see ack.Jobs.
-func (t *teller) addJobOfDelivery(ctx context.Context, key string, d *record.Delivery) error {
-	place, err := t.FindJob(ctx, record.JobOf(key))
-	if err != nil || place == nil {
-		return err
-	}
-	d.Item.Cause = record.JobSubject(place.ID)
-	jobs, err := t.Reader.FindJobsAt(ctx, []occurrence.ReadOccurrence{*place})
-	for _, o := range jobs {
-		if record.HasEnded(o) && (len(d.Item.Actions) > 0 || d.Record.State == ack.EffectConfirmed) {
-			record.AddNote(&d.Item, fmt.Sprintf("Its job is %s, so the message never comes again: do the rest by hand.", o.State))
-		}
-	}
-	return err
-}
-
 func (t *teller) tellPartition(ctx context.Context, key eventlog.ObserverKey, source string) error {
 	i, p, err := t.ReadPartition(ctx, key, source)
 	if err != nil {
@@ -250,29 +170,6 @@ func (t *teller) tellSchedule(ctx context.Context, scope countersign.Scope, id s
 	return relatives{others: append([]countersign.Subject{record.TriggerSubject(scope, status.Trigger)}, runs...)}, err
 }
 
-// tellUnanswered adds a message that has no answer.
-func (t *teller) tellUnanswered(ctx context.Context, handler, id string) (relatives, error) {
-	i, f, err := t.ReadUnanswered(ctx, handler, id)
-	if err != nil {
-		return relatives{}, err
-	}
-	t.item(i)
-	if f.Attempts == 0 {
-		t.unknown("%s has no answer: it was never delivered, it is being handled, its handler has failed each time and so wrote nothing, or its answer was deleted because of its age.", i.Subject)
-		return relatives{others: refusalsOf(handler, id)}, nil
-	}
-	if f.Attempts > 1 {
-		t.add(model.Entry{At: f.FirstAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: firstTime, Failed: true})
-	}
-	t.add(model.Entry{At: f.LastAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: wording.Plural(f.Attempts, "time") + " so far", Error: f.Reason, Failed: true})
-	return relatives{others: refusalsOf(handler, id)}, nil
-}
-
-// refusalsOf returns the subject under which ack.Once stores the refusals and the dead letters of a message.
-func refusalsOf(handler, id string) []countersign.Subject {
-	return []countersign.Subject{record.DeliverySubject(handler + ":" + record.StoredKey(id))}
-}
-
 // tellLastRuns completes the item of a schedule that the story has, and returns the jobs of its last runs, the latest first.
 func (t *teller) tellLastRuns(ctx context.Context, scope countersign.Scope, status occurrence.ScheduleStatus) (jobs []countersign.Subject, err error) {
 	s := record.PlacedSchedule{Scope: scope, ScheduleStatus: status}
@@ -292,4 +189,138 @@ func (t *teller) tellLastRuns(ctx context.Context, scope countersign.Scope, stat
 		jobs = append(jobs, run.Job.Subject)
 	}
 	return jobs, nil
+}
+
+const unknownOrigin = "The cause and the tenant of an outbox message are unknown if an earlier release has stored it."
+
+// maySend reports whether the user's code can have run for a record. Only jobs and effects say for sure that it has not.
+func maySend(s countersign.Subject, r relatives) bool {
+	kind := record.KindOf(s)
+	return !r.until.IsZero() || kind == countersign.MessageSubject || kind == countersign.DeliverySubject || kind == countersign.PartitionSubject
+}
+
+// findSent returns the outbox messages that have a cause, the unfinished ones first.
+func (t *teller) findSent(ctx context.Context, cause countersign.Subject, r relatives) ([]inspect.SentEffect, error) {
+	if t.onlyBlockers || !maySend(cause, r) {
+		return nil, nil
+	}
+	req := inspect.FindSent{Cause: cause, Limit: t.mostFound(), IsThorough: t.isThorough}
+	if t.used.searches <= maxSearches && t.WorkLeft > 0 {
+		req.Times = timesOfSending(r)
+		if r.id != "" {
+			req.Owner = reserved.OwnerOfKey(r.id)
+		}
+	}
+	sent, canFind, err := t.FindSent(ctx, req)
+	switch {
+	case err != nil:
+		return nil, err
+	case !canFind:
+		t.unknown("This store can't be searched for the outbox messages that a record has sent.")
+	case sent.MissesPending:
+		t.cut("Too many outbox messages are pending to look at the causes of all. If you miss one, search for its key.")
+	case sent.MissesPublished:
+		t.unknown("All pending outbox messages were looked at, but not all published ones. If you miss one, search for its key.")
+	}
+	if sent.HasMore {
+		t.cut("%s has sent too many outbox messages to look at all of them.", cause)
+	}
+	if !sent.LastUnknown.IsZero() && !sent.LastUnknown.Before(r.from) {
+		t.unknown(unknownOrigin)
+	}
+	return sent.Effects, nil
+}
+
+// timesOfSending returns when a record has most likely sent its messages: at its beginning, just before its end, or in its last step.
+func timesOfSending(r relatives) (times []time.Time) {
+	if r.until.IsZero() {
+		return nil
+	}
+	const transaction = time.Second // how long before its commit a message is usually sent
+	times = []time.Time{r.from, r.until.Add(-transaction)}
+	if len(r.commits) > 0 {
+		times = slices.Insert(times, 1, r.commits[len(r.commits)-1].Add(-transaction))
+	}
+	return slices.CompactFunc(times, func(a, b time.Time) bool { return a.Unix() == b.Unix() })
+}
+
+// splitSent returns the subjects of the outbox messages that were not applied, and of the others.
+func (t *teller) splitSent(sent []inspect.SentEffect) (open, applied []countersign.Subject) {
+	for _, e := range sent {
+		t.factsOf(e.Subject()).isFoundByCause = true
+		if e.IsApplied {
+			applied = append(applied, e.Subject())
+		} else {
+			open = append(open, e.Subject())
+		}
+	}
+	return open, applied
+}
+
+// tellActs adds what operators have done with the records of the story.
+func (t *teller) tellActs(ctx context.Context) error {
+	subjects := map[countersign.Subject]bool{}
+	var since time.Time
+	for _, e := range t.story.Entries {
+		subjects[e.Subject] = true
+		if since.IsZero() || e.At.Before(since) {
+			since = e.At
+		}
+	}
+	for _, i := range t.story.Items {
+		if !subjects[i.Subject] || !slices.ContainsFunc(t.story.Entries, func(e model.Entry) bool { return e.Subject == i.Subject && !e.Planned }) {
+			subjects[i.Subject] = true
+			since = time.Time{} // it can be older than the entries
+		}
+	}
+	if t.hasLostBeginning {
+		since = time.Time{}
+	}
+	acts, err := t.readActs(ctx, since)
+	if err != nil {
+		return err
+	}
+	acts = slices.DeleteFunc(acts, func(a audit.Act) bool { return !subjects[a.Subject] })
+	for _, own := range t.acts {
+		if !slices.ContainsFunc(acts, func(a audit.Act) bool {
+			return a.Subject == own.Subject && a.Action == own.Action && a.At.Equal(own.At)
+		}) {
+			acts = append(acts, own)
+		}
+	}
+	for _, a := range acts {
+		if record.IsReplayOfProjection(model.Action(a.Action), a.Subject) {
+			t.unknown("Note that %s.", record.ProjectionReplayNote)
+		}
+		t.add(model.Entry{At: a.At, Subject: a.Subject, Stage: stageAct, What: a.Action, By: a.Operator, Detail: a.Reason})
+	}
+	return nil
+}
+
+// readActs returns the acts since a time. The audit log has no index of subjects, so of many acts it returns the first and the last.
+func (t *teller) readActs(ctx context.Context, since time.Time) ([]audit.Act, error) {
+	req := audit.ListActs{Since: since, Limit: mostActs}
+	if t.isThorough {
+		req.Limit = audit.MaxPageLimit
+	}
+	page, err := t.DB.ListActs(ctx, req)
+	acts := page.Acts
+	for t.isThorough && page.Next != "" && err == nil {
+		req.After = page.Next
+		page, err = t.DB.ListActs(ctx, req)
+		acts = append(acts, page.Acts...)
+	}
+	if err != nil || page.Next == "" {
+		return acts, err
+	}
+	last, err := t.DB.ListActs(ctx, audit.ListActs{Since: acts[len(acts)-1].At, Limit: mostActs, Newest: true})
+	if last.Next != "" {
+		t.unknown("Operators have done too much since then to look at all of it, so some of their actions can be missing. A limit above %d looks at all.", pageSize)
+	}
+	for _, a := range slices.Backward(last.Acts) {
+		if !slices.Contains(page.Acts, a) {
+			acts = append(acts, a)
+		}
+	}
+	return acts, err
 }
