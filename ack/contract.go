@@ -29,60 +29,6 @@ const (
 	DefaultTimeout = 10 * time.Second // of a look-up
 )
 
-// A Message is what a broker has delivered.
-type Message struct {
-	ID            string // of the delivery or of the message, as the broker says; it must not be empty
-	Key           string // identifies what the sender asks for. It is the same if the sender sends the message again
-	Payload       []byte
-	SchemaVersion uint32
-	ReceiveCount  int       // 1 for the first delivery; 0 if the broker doesn't count
-	PublishedAt   time.Time // zero if the broker doesn't say; a gate then keeps the record for ever
-	Deadline      time.Time // when the broker gives the message to somebody else; zero if it doesn't say
-
-	// IDIsPosition says that ID is a position that the broker can give to another message later, as after a stream was created again.
-	// If Key equals such an ID, and the record of that key has another PublishedAt, the message is a new one. Its record and its
-	// handler then get the key with "@" and PublishedAt, in Unix microseconds, at its end.
-	IDIsPosition bool
-	// LastDelivery says that the broker won't deliver the message again, whatever the answer. A [Gate] and [Once] then hold it and
-	// try again themselves: see [LimitedSource].
-	LastDelivery bool
-	// ExpiresAt is when the broker's retention deletes the message; zero if the source can't tell. If the message still fails shortly
-	// before that, it is listed as [Exhausted] and rejected. In a last delivery of SQS, it is at most 12 hours away,
-	// because no consumer can hold the message for longer.
-	ExpiresAt time.Time
-	// KeyIsCustom says that a function of the user has chosen Key, such as the option Key of a source.
-	KeyIsCustom bool
-	// WasDeadLetter says that the broker marks the message as a dead letter, or as a former one. Its Subject can then
-	// differ from the first one. The headers x-death and Countersign-Reason have the same meaning.
-	WasDeadLetter bool
-	// Keeper says who keeps the body if the message is rejected or exhausted. By default, the store does.
-	Keeper Keeper
-
-	// Kind tells kinds of messages apart, in the same way on every broker. It is the Kind that was given to relay.Send, also where
-	// all kinds share one queue or topic. A message of another sender has the value of its header Countersign-Kind, or else its Subject.
-	//
-	// A message with a known Key, the same Payload and another Kind is a [Conflict]. It is a repetition instead if
-	// either of the two has no Kind, KeyIsCustom or WasDeadLetter.
-	Kind string
-	// Subject is where the message was published: the subject of NATS, the topic of Kafka or Pub/Sub, the routing key of RabbitMQ, or
-	// the name of an SQS queue.
-	Subject string
-	// Headers are the message's headers or attributes. Like Subject, they are no part of its identity. Each
-	// call of a handler gets its own copy.
-	Headers Headers
-
-	// OrderKey is the Key that was given to relay.Send, or the key by which the broker orders the message, or empty. One consumer
-	// handles the messages of an order key one at a time, in the order of their delivery. A message that fails holds up the later ones
-	// until it succeeds or is rejected.
-	OrderKey string
-	// OrderedBySource says that the consumer leaves the order to the source and its broker, and only passes OrderKey on to the handler.
-	OrderedBySource bool
-
-	// Traceparent and Tracestate are the message's headers of W3C Trace Context, or empty. The handler continues that
-	// trace if the store has a [countersign.Telemetry]. Malformed values are ignored.
-	Traceparent, Tracestate string
-}
-
 // A Contract says what messages must cause, how that is proved, and what happens if it can't be. Once it is in use, raise Version
 // with each change. A call without an answer is judged by the [Terms] under which it was made. A message on which nothing is open
 // takes those of the contract that handles it next.

@@ -2,12 +2,9 @@ package ack
 
 import (
 	"context"
-	"log/slog"
 	"time"
 
-	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/logging"
-	"github.com/countersign/countersign/internal/valid"
+	"github.com/countersign/countersign/internal/broker/receiving"
 )
 
 // A Source delivers the messages of a broker. Package brokertest tests yours.
@@ -40,113 +37,59 @@ type Delivery interface {
 	Reject(ctx context.Context, reason string) error
 }
 
-// Options are the options of a [Gate] and of [Once]. The zero value is useful. A service of package app changes some
-// defaults: see [Gate.Run] and [Once].
-type Options struct {
-	ID          string        // the first part of the worker's id in the ledger; a gate adds a random part for each delivery. Once ignores it
-	Concurrency int           // how many messages are handled at the same time: see [Message].OrderKey; 0 is DefaultConcurrency
-	StopTimeout time.Duration // how long handlers can finish after ctx has ended; 0 is DefaultStopTimeout
+// A BufferedSource is a [Source] that fetches messages before Receive asks for them, or that sends answers late. A [Gate] and
+// [Once] call each of its methods once when they stop, in this order. A later Receive must begin to fetch again.
+type BufferedSource interface {
+	Source
 
-	// Logger gets no payload, and of a handler's error only what Contract.Redact allows: by default, its type. If it is nil,
-	// warnings and errors go to [slog.Default].
-	Logger *slog.Logger
+	// StopFetching is called after the last Receive, while handlers may still run. It returns the deliveries that were fetched
+	// and not received. They must be in their order. The caller handles them if that saves a delivery of a
+	// [LimitedSource], and otherwise gives them back.
+	StopFetching(ctx context.Context) ([]Delivery, error)
 
-	// ReconcileEvery is the time between two rounds of the reconciler: see [Gate.Reconcile]; 0 is DefaultReconcileEvery.
-	ReconcileEvery time.Duration
-
-	// KeepRefusals is how long pruning keeps the deliveries that Once has refused, and their dead letters; 0 is for ever. A gate
-	// ignores it, and keeps them as long as its evidence.
-	KeepRefusals time.Duration
-
-	// PublishedNow lets retention forget the messages of Once that have no PublishedAt, as if each was published when
-	// it was handled. A duplicate that comes after that is handled again. By default, their ids stay for ever. Set it
-	// if a sender uses its ids again, or never repeats a message so late. Ids that were left before stay. A gate
-	// ignores it.
-	PublishedNow bool
-
-	// MaxExtension is how long a delivery is extended for a slow handler of Once, or is held while the database is away; 0 is
-	// DefaultMaxExtension. After that, the broker can give the message to somebody else. A delivery that may be the last one is held
-	// for as long as the database is away. A gate takes its contract's lease or Cap if that is longer.
-	MaxExtension time.Duration
-
-	// AttemptLimit is how often the handler of Once may fail for a message; 0 is no limit. The message is then listed as
-	// [Exhausted], and becomes a dead letter. The store counts the failures of all processes, but no outages, stops or crashes. With
-	// a limit, the handler's context ends after MaxExtension, so that a handler that hangs fails too. A gate ignores it, and takes the
-	// AttemptLimit of its contract. If the broker allows fewer deliveries, its limit wins, and Once logs a warning.
-	AttemptLimit int
-
-	// StoreErrorText stores the text of a handler's latest error with the body of its dead letter, after the contract's Redact. Only
-	// operators who may see payloads can read it, and it is deleted with the letter. The ledger and the log still get only its type.
-	//
-	// With [Jobs] and [JobsOf], the text becomes part of the job's error, as with a worker, unless you have wrapped the [Delivery].
-	StoreErrorText bool
+	// Flush is called after the last handler. It sends the answers that the broker doesn't have yet. A message that waits in
+	// the source for the delay of its Nack, or that has no answer, must be free for other consumers afterwards, at the latest
+	// at its Deadline.
+	Flush(ctx context.Context) error
 }
 
-// Defaults of [Options].
-const (
-	DefaultConcurrency    = 64
-	DefaultStopTimeout    = 10 * time.Second
-	DefaultReconcileEvery = time.Minute
-	DefaultMaxExtension   = time.Hour
-)
-
-func (o Options) prepare() (Options, error) {
-	if name := o.negativeField(); name != "" {
-		return o, &countersign.MalformedError{Field: "option", Reason: "is negative: set ack.Options." + name + " to a positive value, or leave it out"}
+// Capacity tells [Source].Receive how many deliveries its caller can begin to handle at once, including the one that it asks for.
+// That number does not fall until they are received. So a source that fetches no more keeps no message waiting. It is 1 unless
+// a [Gate] or [Once] receives from a [BufferedSource].
+func Capacity(ctx context.Context) int {
+	if ctx == nil {
+		return 1
 	}
-	if err := valid.RetentionPeriod("option KeepRefusals", o.KeepRefusals); err != nil {
-		return o, err
+	if capacity := receiving.ConsumerOf(ctx).Capacity; capacity != nil {
+		return capacity()
 	}
-	if err := valid.Text("worker's id", o.ID, countersign.MaxIdentityBytes/2); err != nil {
-		return o, err
-	}
-	if o.Concurrency == 0 {
-		o.Concurrency = DefaultConcurrency
-	}
-	if o.StopTimeout == 0 {
-		o.StopTimeout = DefaultStopTimeout
-	}
-	if o.ReconcileEvery == 0 {
-		o.ReconcileEvery = DefaultReconcileEvery
-	}
-	if o.MaxExtension == 0 {
-		o.MaxExtension = DefaultMaxExtension
-	}
-	if o.Logger == nil {
-		o.Logger = slog.New(warnings{slog.Default().Handler()})
-	}
-	o.Logger = logging.Redacted(o.Logger)
-	return o, nil
+	return 1
 }
 
-// negativeField returns the name of the first option that is negative, or "".
-func (o Options) negativeField() string {
-	switch {
-	case o.Concurrency < 0:
-		return "Concurrency"
-	case o.StopTimeout < 0:
-		return "StopTimeout"
-	case o.ReconcileEvery < 0:
-		return "ReconcileEvery"
-	case o.KeepRefusals < 0:
-		return "KeepRefusals"
-	case o.MaxExtension < 0:
-		return "MaxExtension"
-	case o.AttemptLimit < 0:
-		return "AttemptLimit"
-	}
-	return ""
+// A LimitedSource is a [Source] whose broker can stop delivering a message that nobody has acknowledged.
+// It sets [Message].LastDelivery if it can tell.
+//
+// A broker also counts the deliveries that fail because the database is away. So a [Gate] and [Once] hold those: they extend
+// them and try again. If the limit is known, they give a delivery back after [Options].MaxExtension. The next
+// delivery follows within ten seconds, and the rest of the usual delay is added to the time for which they hold it.
+// They receive no more messages while all places are taken by such deliveries. When they stop, they handle what the
+// source has fetched instead of giving it back.
+//
+// The broker of any other source may have a limit too. During an outage, its deliveries therefore keep the usual,
+// growing delay between them. The consumer spends that delay extending the delivery, and tries again every ten seconds.
+// If Extend fails or the consumer stops, the message waits at the broker for the rest of the delay. A LimitedSource
+// with the limit 0 gets its deliveries back at once instead, each with a delay of at most ten seconds.
+//
+// Giving a last delivery back would lose the message. So they hold it without a limit, and
+// handle it again after the usual delay, with a higher ReceiveCount. If they stop first, they list it as
+// [Exhausted]. Nothing helps if the process dies meanwhile, so they log a warning when they start.
+type LimitedSource interface {
+	Source
+
+	// DeliveryLimit returns how often a message is delivered at most, 0 if there is no limit, or [UnknownLimit]. It is
+	// called for each delivery, so it must not ask the broker.
+	DeliveryLimit() int
 }
 
-// warnings is a handler that drops what is less than a warning.
-type warnings struct{ slog.Handler }
-
-func (w warnings) Enabled(ctx context.Context, level slog.Level) bool {
-	return level >= slog.LevelWarn && w.Handler.Enabled(ctx, level)
-}
-
-func (w warnings) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return warnings{w.Handler.WithAttrs(attrs)}
-}
-
-func (w warnings) WithGroup(name string) slog.Handler { return warnings{w.Handler.WithGroup(name)} }
+// UnknownLimit is the DeliveryLimit of a [LimitedSource] that can't find out whether its broker has a limit.
+const UnknownLimit = -1

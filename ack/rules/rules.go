@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/transitions"
 )
 
@@ -361,4 +362,91 @@ func rejectHandoff(r *ack.Record, reason string) {
 
 func confirm(r *ack.Record, evidence string, now time.Time) {
 	r.State, r.Evidence, r.EvidencedAt, r.Unanswered, r.Doubtful, r.Denied = ack.EffectConfirmed, evidence, now, false, false, false
+}
+
+// maxClockSkew is how far a broker's clock may be ahead of both the store's and the worker's.
+const maxClockSkew = 24 * time.Hour
+
+// isOtherPublication reports whether the record belongs to another message that had the same position in a stream.
+func isOtherPublication(r ack.Record, req ack.AdmitDelivery) bool {
+	if !req.KeyIsPosition || req.PublishedAt.IsZero() {
+		return false
+	}
+	if !r.PublishedAt.IsZero() {
+		return !r.PublishedAt.Equal(req.PublishedAt.Truncate(time.Microsecond))
+	}
+	// Older releases don't store the broker's time. A message can't have been received before it was published, but clocks differ.
+	otherContent := slices.ContainsFunc(req.Fingerprints, func(f ack.Fingerprint) bool { return f.Version == r.Fingerprint.Version && f != r.Fingerprint })
+	if otherContent {
+		return req.PublishedAt.After(r.ReceivedAt)
+	}
+	return req.PublishedAt.Sub(latest(r.ReceivedAt, r.DeliveryEnds)) > maxClockSkew
+}
+
+// A call that a job has given up on can still be on its way, or be running in the other system.
+const (
+	// callDelay is how long that is assumed after the call has returned, or its time is over.
+	callDelay = time.Minute
+	// longestCall limits how long it is assumed for a worker that has lost its job. Its context has ended with the lease.
+	longestCall = 10 * time.Minute
+)
+
+// isCall reports whether a record is that of a flow's call, and not of a message.
+func isCall(key string) bool {
+	_, _, ok := jobstep.ParseCallKey(key)
+	return ok
+}
+
+// admitCall is [Admit] for a call whose job holds its lease. The request's attempt begins only if no earlier one may
+// have happened. The lease shows that an earlier attempt without an answer has lost its job, so it becomes
+// indeterminate at once.
+func admitCall(known *ack.Record, req ack.AdmitDelivery, now time.Time) ack.Record {
+	var r ack.Record
+	if known != nil {
+		r = *known
+	}
+	switch {
+	case req.Request != "" && r.Request == req.Request:
+	case r.State == ack.Reserved && r.Unanswered:
+		end := r.LeaseUntil
+		if limit := now.Add(longestCall); end.After(limit) {
+			end = limit
+		}
+		r.State = ack.EffectIndeterminate
+		r.DeliveryEnds = latest(now, end).Add(callDelay)
+		r.LeasesLost++
+		r.FencingVersion++
+		step(&r, ack.Step{Event: ack.GiveBack}, now)
+	case req.Attempt != "" && (known == nil || r.State == ack.Reserved):
+		r, _ = admit(known, req, now)
+		if r.Attempt == req.Attempt {
+			r.ProviderKey = req.Job.ProviderKey
+			r.Reason = ""
+		}
+	}
+	return finishCall(r, now)
+}
+
+// advanceCall is [Advance] for the record of a call. While that is indeterminate, DeliveryEnds is the time until which
+// the request may still reach the other system.
+func advanceCall(known *ack.Record, req ack.RecordEvidence, now time.Time) (ack.Record, error) {
+	r, err := advance(known, req, now)
+	if err != nil {
+		return r, err
+	}
+	if r.State == ack.EffectIndeterminate && known.State != ack.EffectIndeterminate {
+		r.DeliveryEnds = now.Add(callDelay)
+	}
+	return finishCall(r, now), nil
+}
+
+// finishCall ends the record of a confirmed call. No broker waits for an acknowledgment, and the job may never run again.
+func finishCall(r ack.Record, now time.Time) ack.Record {
+	if r.State != ack.EffectConfirmed {
+		return r
+	}
+	for _, s := range []ack.Step{{Event: ack.LocalCommitted, Value: r.Evidence}, {Event: ack.Acknowledging}, {Event: ack.AcknowledgmentConfirmed}} {
+		step(&r, s, now)
+	}
+	return r
 }

@@ -1,9 +1,12 @@
 package ack
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -11,13 +14,17 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/answer"
+	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/ack/internal/letters"
 	"github.com/countersign/countersign/ack/internal/receiver"
+	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/errtext"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/registry"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/once"
 )
 
@@ -269,4 +276,244 @@ func refusalOf(err error) (why Refusal, reason string) {
 		return RetentionGap, "it is older than the answers that are kept"
 	}
 	return Malformed, "its key or its time of publication is malformed"
+}
+
+// A onceTry is the result of one call of [once.Do].
+type onceTry struct {
+	returned      error // by the last run of the handler. A stored refusal has only its text
+	err           error
+	runs          int  // of the handler; the database can repeat a transaction
+	handlerFailed bool // the error says so, or the handler has not returned in time or at all
+	wasCancelled  bool // by a stop, or with its job
+}
+
+// hasLostTransaction reports whether the database has failed after the handler had begun. The handler can cause that, for example
+// with a timeout that closes the connection. Waiting for the locks of others is never its fault. Neither is a
+// full disk after it has returned nil: see [runner.ErrDiskFull].
+func (t onceTry) hasLostTransaction() bool {
+	if t.runs == 0 || t.handlerFailed || t.wasCancelled {
+		return false
+	}
+	if t.returned == nil && errors.Is(t.err, runner.ErrDiskFull) {
+		return false
+	}
+	return !once.AckSafe(t.err) && !once.IsDeadLetter(t.err) && !errors.Is(t.err, runner.ErrBusy)
+}
+
+// isOwnFailure reports whether the try counts against the message.
+func (t onceTry) isOwnFailure() bool {
+	return (t.handlerFailed || t.hasLostTransaction()) && !t.wasCancelled
+}
+
+// tryTwice makes a second try after a lost transaction. That tells a lost connection from one that the handler breaks.
+func (c *onceConsumer[Answer, T]) tryTwice(ctx context.Context, d *heldDelivery) onceTry {
+	tried := c.try(ctx, d)
+	if tried.hasLostTransaction() && tried.runs == 1 {
+		return c.try(ctx, d)
+	}
+	return tried
+}
+
+// try calls [once.Do] in a goroutine of its own, which the handler can end.
+func (c *onceConsumer[Answer, T]) try(ctx context.Context, d *heldDelivery) onceTry {
+	limit := runner.LongestCall
+	if c.options.AttemptLimit > 0 { // a handler that hangs would never reach it
+		limit = c.options.MaxExtension
+	}
+	t := onceTry{handlerFailed: true} // stays so after a panic
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		runner.Call(ctx, limit, &t.err, func(ctx context.Context) error {
+			ctx, stop := withJobCancellation(ctx, d.original)
+			defer stop()
+			err := c.do(ctx, d, &t)
+			isTooSlow := t.runs > 0 && errors.Is(ctx.Err(), context.DeadlineExceeded)
+			t.handlerFailed = isHandlerFailure(err) || isTooSlow
+			t.wasCancelled = errors.Is(ctx.Err(), context.Canceled)
+			return err
+		})
+	}()
+	<-ended
+	return t
+}
+
+// do calls [once.Do], and notes the runs of the handler in t. It sets d.handledAs to the key of the answer.
+func (c *onceConsumer[Answer, T]) do(ctx context.Context, d *heldDelivery, t *onceTry) error {
+	m := d.Message()
+	run := func(ctx context.Context, tx T, key string) (Answer, error) {
+		t.runs++
+		d.logContext.Set(ctx)
+		d.handledAs = key
+		inherited := datasubject.Of(ctx)
+		defer func() { // also after a panic
+			if named := datasubject.Of(ctx); named != inherited {
+				d.dataSubject.Fill(named)
+			}
+		}()
+		own := m
+		own.Key = key
+		own.Payload = bytes.Clone(m.Payload) // the next run and the dead letter need what was sent
+		own.Headers = m.Headers.clone()
+		result, err := c.handler(ctx, tx, own)
+		t.returned = err
+		return result, err
+	}
+	ctx = telemetry.WithRemote(ctx, m.Traceparent, m.Tracestate)
+	message := once.Message{Handler: c.name, ID: m.Key, Body: m.Payload, PublishedAt: m.PublishedAt}
+	message.PublishedNow = m.PublishedAt.IsZero() // the watermark can't judge it, and its answer must age
+	db := answer.DB[T]{Database: c.db, Terms: c.termsOf(d), FoundAs: &d.handledAs}
+	_, err := once.Do(ctx, db, message, func(ctx context.Context, tx *answer.Tx[T]) (Answer, error) {
+		if tx.ID != m.Key { // the second key of a position. Handlers name their rows and jobs by it
+			ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.MessageSubject, c.name, tx.ID))
+		}
+		return run(ctx, tx.Inner, tx.ID)
+	})
+	return err
+}
+
+func (c *onceConsumer[Answer, T]) termsOf(d *heldDelivery) answer.Terms {
+	m := d.Message()
+	terms := answer.Terms{
+		KeepsID: m.PublishedAt.IsZero() && !c.options.PublishedNow, IsPosition: m.keyIsPosition(), IsSpared: d.isSpared,
+	}
+	if !isJob(d) { // the id of a job is made from its kind
+		terms.KindSum = m.kindSum()
+	}
+	return terms
+}
+
+// isHandlerFailure reports whether an error of [once.Do] is the handler's fault, so that waiting for the database won't help.
+func isHandlerFailure(err error) bool {
+	if once.AckSafe(err) || once.IsDeadLetter(err) {
+		return false
+	}
+	_, returned := errors.AsType[*once.HandlerError](err)
+	return returned || errors.Is(err, runner.ErrAborted) || errors.Is(err, countersign.ErrRefused)
+}
+
+// This file has what [Once] stores of messages that fail or are refused. A message that succeeds at once touches none of it.
+
+// lettersOfConsumer returns the letters of db, or else those of its transactions, which only a request can inspect. If
+// they keep no letters either, each request calls refuse, and fails. It makes the first such request itself.
+func lettersOfConsumer[T once.Tx](
+	ctx context.Context, db once.Database[T], refuse func(*countersign.MalformedError),
+) letters.Store {
+	if port.Of(db) != nil {
+		return lettersOf(db)
+	}
+	var store letters.Store = func(ctx context.Context, request letters.Request) error {
+		return db.InTx(ctx, func(ctx context.Context, tx T) error {
+			if port.Of(tx) == nil {
+				const reason = "can't keep dead letters, because its transaction is a %T, which hides them: " +
+					"let that type embed the Tx of your backend, such as *postgres.Tx, and not an interface"
+				refuse(&countersign.MalformedError{Field: "database", Reason: fmt.Sprintf(reason, tx)})
+			}
+			return request.SendTo(ctx, tx)
+		})
+	}
+	_ = store.IsUnsupported(ctx) // refuse has the result, because a user's InTx can replace the error
+	return store
+}
+
+// countFailure records that the handler has failed, and returns how often it has. An error means that the database is away.
+func (c *onceConsumer[Answer, T]) countFailure(ctx context.Context, h *heldDelivery, reason string) (attempts int, err error) {
+	attempts, err = c.failures.Count(ctx, h.handledAs, reason)
+	if err != nil && !errors.Is(err, countersign.ErrRefused) {
+		return 0, err
+	}
+	h.failures++
+	if err != nil { // this database will never count, so the broker's count must do
+		return max(h.failures, h.message.ReceiveCount), nil
+	}
+	return attempts, nil
+}
+
+func (c *onceConsumer[Answer, T]) isAtLimit(attempts int) bool {
+	return c.options.AttemptLimit > 0 && attempts >= c.options.AttemptLimit
+}
+
+// whyExhausted says why a message that has failed so often gets no more attempts. It returns "" if it does.
+func (c *onceConsumer[Answer, T]) whyExhausted(h *heldDelivery, tried onceTry, attempts int) string {
+	if attempts > 0 && runner.IsNever(tried.returned) {
+		return "the handler says that no attempt can help"
+	}
+	if c.isAtLimit(attempts) {
+		return fmt.Sprintf("the handler has failed %d times, which is the limit", attempts)
+	}
+	// The broker also counts deliveries that have ended with a stop, a crash or a timeout. The message gets those attempts back
+	// while its last delivery is held. One that comes after the broker's limit has had them.
+	switch {
+	case attempts == 0: // another delivery has succeeded meanwhile
+		return ""
+	case h.message.LastDelivery && (attempts >= h.Limit() || !h.reachesBrokersQueue()):
+		return "the handler has failed on the last delivery"
+	case h.message.needsTurn() && h.Limit() > 0 && attempts >= h.Limit(): // the broker has not seen its attempts
+		return fmt.Sprintf("the handler has failed %d times, which is the broker's limit", attempts)
+	}
+	return ""
+}
+
+func (c *onceConsumer[Answer, T]) forgetFailures(ctx context.Context, h *heldDelivery) error {
+	return c.failures.Forget(ctx, h.handledAs, sha256.Sum256(h.message.Payload))
+}
+
+// dropBody does nothing, because Once has no destination of its own.
+func (*onceConsumer[Answer, T]) dropBody(context.Context, *heldDelivery, string) error { return nil }
+
+// mustKeepKey is false, because a message without an answer has had no effect.
+func (*onceConsumer[Answer, T]) mustKeepKey(context.Context, *heldDelivery) bool { return false }
+
+func (c *onceConsumer[Answer, T]) storeRefusal(
+	ctx context.Context, h *heldDelivery, keeper Keeper, why Refusal, reason string,
+) error {
+	if why == Exhausted && isJob(h) {
+		reason = repeat.ErrorText(deadletter.QuarantinePrefix+reason, MaxReasonBytes)
+	}
+	m := h.message
+	req := newRefusal(c.name, m, why, reason)
+	req.Fingerprints = []Fingerprint{{Version: deadletter.PayloadVersion, Sum: sha256.Sum256(m.Payload)}}
+	req.Terms.KeepFor = c.options.KeepRefusals
+	req.HasOwnAlarm = keeper == KeptByStore || isJob(h)
+	if ledger, ok := c.db.(Ledger); ok {
+		_, err := ledger.AdmitDelivery(ctx, req)
+		return err
+	}
+	return c.db.InTx(ctx, func(ctx context.Context, tx T) error {
+		ledger, ok := any(tx).(Ledger)
+		if !ok {
+			return &port.HiddenError{Remedy: port.Remedy(tx)}
+		}
+		_, err := ledger.AdmitDelivery(ctx, req)
+		return err
+	})
+}
+
+func (c *onceConsumer[Answer, T]) newLetter(h *heldDelivery, reason string) deadletter.Letter {
+	content := contentOf(h)
+	content.Received = receivedOf(h, content)
+	content.ErrorText = h.errorText
+	letter := newLetter(keys.Refusal(c.name, h.message.Key, h.message.ID), h.message, content, reason, c.options.KeepRefusals)
+	letter.Handler = c.name
+	if h.handledAs != h.message.Key { // the second key of a position
+		letter.MessageID = h.handledAs
+	}
+	return letter
+}
+
+func (c *onceConsumer[Answer, T]) storeLetter(ctx context.Context, h *heldDelivery, reason string) error {
+	_, err := c.letters.Keep(ctx, c.newLetter(h, reason))
+	return err
+}
+
+// storeProvisionalLetter keeps the body of a message that has failed, in case its broker deletes it. The next failure makes up for
+// a write that fails.
+func (c *onceConsumer[Answer, T]) storeProvisionalLetter(ctx context.Context, h *heldDelivery, reason string) {
+	if !h.message.Keeper.allowsBody() || !canVanish(h) {
+		return
+	}
+	err := c.failures.KeepProvisional(ctx, h.handledAs, c.newLetter(h, reason))
+	if err != nil {
+		c.logger(h.message).WarnContext(ctx, "ack: the body of a failing message was not stored", "error", err)
+	}
 }
