@@ -1,11 +1,13 @@
 package durable
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/valid"
 )
 
@@ -268,4 +270,86 @@ func (c Commit) Clone() Commit {
 		c.Latest[i].Payload = c.Latest[i].Payload.Clone()
 	}
 	return c
+}
+
+// FingerprintPayload returns a value for [Inbox].Fingerprint that binds a message's bytes, its schema version and its codec version.
+// A message under the same id that differs in any of the three is an [*IdentityConflictError]. Without a fingerprint, that message
+// counts as a duplicate, and is acknowledged unhandled.
+//
+// Pass what is the same in each delivery: the whole body as it has arrived, and the versions that its sender has given it. Don't pass
+// those that your program writes today. If the sender gives no versions, use 1. A commit with a version outside 1 to [MaxVersion] is
+// malformed.
+//
+// The result also matches the [Fingerprint] of the same bytes, whichever of the two was committed first. So you can switch between
+// them, and run both side by side, without conflicts for messages that are delivered again.
+func FingerprintPayload(message Payload) []byte {
+	return digest.Inbox{Body: Fingerprint(message.Bytes), HasVersions: true, Schema: message.SchemaVersion, Codec: message.CodecVersion}.Bytes()
+}
+
+// Fingerprint returns a value for [Inbox].Fingerprint: the SHA-256 of a message's body, in every release. It binds no versions, so
+// prefer [FingerprintPayload].
+//
+// Pass bytes that are the same in each delivery, and that contain the whole command: usually the body as it has arrived.
+func Fingerprint(body []byte) []byte {
+	sum := sha256.Sum256(body)
+	return sum[:]
+}
+
+// checkFingerprint refuses the result of [FingerprintPayload] for versions that no payload can have.
+func checkFingerprint(fingerprint []byte) error {
+	f := digest.ParseInbox(fingerprint)
+	if !f.HasVersions {
+		return nil
+	}
+	return Payload{SchemaVersion: f.Schema, CodecVersion: f.Codec}.Check("fingerprint's payload")
+}
+
+// Latest is a value that a commit replaces, such as the current stock of an item. It is published later, and only if no
+// newer one was committed under the same name until then. So use it for what receivers need to know as it is now, and
+// an [Intent] for what must reach them each time.
+type Latest struct {
+	Name    string // unique within the owner
+	Payload Payload
+}
+
+// A LatestValue is a stored [Latest], with the owner's position after the commit that wrote it. Intermediate values are
+// gone. So it is evidence of the latest state only, and its type can't take the place of a [Record] of a complete
+// history.
+type LatestValue struct {
+	Owner    string
+	Name     string
+	Position uint64
+	Payload  Payload
+}
+
+// Completeness returns [LatestStateOnly].
+func (LatestValue) Completeness() Completeness { return LatestStateOnly }
+
+// A Completeness says what data or a fingerprint of it can prove.
+type Completeness string
+
+const (
+	CompleteHistory Completeness = "complete_history"  // every record from position 1 to the frontier
+	SnapshotState   Completeness = "snapshot_state"    // the state at the frontier, but not the history that led to it
+	LatestStateOnly Completeness = "latest_state_only" // the latest state; earlier states may be missing
+)
+
+func checkLatest(all []Latest) error {
+	if n := len(all); n > MaxLatest {
+		return &countersign.LimitError{Field: "latest values", Unit: "items", Limit: MaxLatest, Actual: int64(n)}
+	}
+	known := map[string]bool{}
+	for i, l := range all {
+		if err := countersign.CheckIdentity("name", l.Name); err != nil {
+			return fmt.Errorf("latest value %d: %w", i, err)
+		}
+		if known[l.Name] {
+			return &countersign.MalformedError{Field: "latest values", Reason: "have the same name twice"}
+		}
+		known[l.Name] = true
+		if err := l.Payload.Check("payload"); err != nil {
+			return fmt.Errorf("latest value %d: %w", i, err)
+		}
+	}
+	return nil
 }

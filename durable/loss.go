@@ -1,6 +1,7 @@
 package durable
 
 import (
+	"bytes"
 	"context"
 	"encoding"
 	"encoding/json"
@@ -9,6 +10,11 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/countersign/countersign/internal/jsonfields"
+	"github.com/countersign/countersign/internal/jsonvalue"
 )
 
 // This file finds what package json drops from an event without an error. A state is computed from the decoded events, so such data
@@ -376,4 +382,245 @@ func isEmpty(v reflect.Value) bool {
 	default:
 		return v.IsZero()
 	}
+}
+
+const exactDigits = 15 // a float64 keeps every decimal with so many digits
+
+// isRounded reports whether v is a number that a float64 can't keep. Package json decodes each number in an interface
+// as a float.
+func isRounded(v reflect.Value) bool {
+	switch {
+	case v.CanInt():
+		return isLiteralRounded(strconv.FormatInt(v.Int(), 10))
+	case v.CanUint():
+		return isLiteralRounded(strconv.FormatUint(v.Uint(), 10))
+	case v.Type() == reflect.TypeFor[json.Number]():
+		return isLiteralRounded(v.String())
+	}
+	return false
+}
+
+// isLiteralRounded compares a JSON number with the float that it is decoded to. An integer must be exactly that float.
+// Hardly any fraction is, so a fraction only has to be a way to print the float, with any number of digits.
+func isLiteralRounded(literal string) bool {
+	if len(literal) <= exactDigits && !strings.ContainsAny(literal, "eE") {
+		return false
+	}
+	decoded, _ := strconv.ParseFloat(literal, 64) // package json has parsed it before
+	canonical := jsonvalue.AppendNumber(nil, []byte(literal))
+	printsAs := func(format byte, precision int) bool {
+		return bytes.Equal(canonical, jsonvalue.AppendNumber(nil, strconv.AppendFloat(nil, decoded, format, precision, 64)))
+	}
+	if !strings.ContainsAny(literal, ".eE") {
+		return !printsAs('f', 0)
+	}
+	mantissa, _, _ := strings.Cut(strings.ToLower(literal), "e")
+	digits := strings.Trim(strings.ReplaceAll(mantissa, ".", ""), "-0")
+	return !printsAs('g', -1) && !printsAs('g', len(digits))
+}
+
+// typeFacts say how package json treats a type. The search for losses needs them for each value of each event, and
+// package reflect is slow to compute them.
+type typeFacts struct {
+	hasEncoder        bool // MarshalJSON or MarshalText
+	pointerHasEncoder bool
+	hasDecoder        bool // UnmarshalJSON or UnmarshalText
+	isProtobuf        bool // a generated message, whose unexported fields are only caches
+	embedsEncoder     bool // an embedded field has an encoder, which may be the one that the struct has
+
+	fields    []fieldFacts          // those of a struct that are meant to be stored
+	ambiguous []reflect.StructField // see [jsonfields.Ambiguous]
+}
+
+type fieldFacts struct {
+	name              string
+	index             int
+	isEncoded         bool // package json looks at the field
+	isEmbeddedEncoder bool
+	isPromoting       bool // an embedded struct whose fields are encoded in its place
+}
+
+// knownFacts has the *[typeFacts] of each reflect.Type that has occurred in an event or a payload.
+var knownFacts sync.Map
+
+// noFacts are those of the predeclared types, and of slices and maps without a name.
+var noFacts typeFacts
+
+func factsOf(t reflect.Type) *typeFacts {
+	if t.Kind() != reflect.Struct && t.PkgPath() == "" {
+		return &noFacts
+	}
+	facts, isKnown := knownFacts.Load(t)
+	if !isKnown {
+		facts, _ = knownFacts.LoadOrStore(t, newTypeFacts(t))
+	}
+	return facts.(*typeFacts)
+}
+
+func newTypeFacts(t reflect.Type) *typeFacts {
+	pointer := reflect.PointerTo(t)
+	facts := &typeFacts{
+		hasEncoder:        hasEncoder(t),
+		pointerHasEncoder: hasEncoder(pointer),
+		hasDecoder:        implements[json.Unmarshaler](pointer) || implements[encoding.TextUnmarshaler](pointer),
+	}
+	if t.Kind() != reflect.Struct {
+		return facts
+	}
+	facts.isProtobuf = implements[interface{ ProtoMessage() }](pointer)
+	facts.ambiguous = jsonfields.Ambiguous(t)
+	for field := range t.Fields() {
+		if field.Name == "_" || field.Tag.Get("json") == "-" {
+			continue
+		}
+		isEmbeddedEncoder := field.Anonymous && (hasEncoder(field.Type) || hasEncoder(reflect.PointerTo(field.Type)))
+		facts.embedsEncoder = facts.embedsEncoder || isEmbeddedEncoder
+		facts.fields = append(facts.fields, fieldFacts{
+			name: field.Name, index: field.Index[0], isEncoded: isEncoded(field),
+			isEmbeddedEncoder: isEmbeddedEncoder, isPromoting: jsonfields.IsPromoting(field),
+		})
+	}
+	return facts
+}
+
+func implements[I any](t reflect.Type) bool { return t.Implements(reflect.TypeFor[I]()) }
+
+func hasEncoder(t reflect.Type) bool {
+	return implements[json.Marshaler](t) || implements[encoding.TextMarshaler](t)
+}
+
+// isEncoded reports whether package json looks at a field. It also takes the fields of an embedded struct of an
+// unexported type.
+func isEncoded(field reflect.StructField) bool {
+	t := field.Type
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	return field.IsExported() || field.Anonymous && t.Kind() == reflect.Struct
+}
+
+// encodesItself reports whether v is a protobuf message, or package json calls a method of it. For a method with a
+// pointer receiver, that needs the address, which a value in a map or an interface lacks. v is no pointer.
+func encodesItself(v reflect.Value) bool {
+	facts := factsOf(v.Type())
+	return facts.isProtobuf || facts.hasEncoder || facts.pointerHasEncoder && v.CanAddr()
+}
+
+// This file finds the values that package json leaves out of an encoding, where there is no decoded copy to compare
+// with. That is so for a payload, which need not be decodable, and for a struct in an interface.
+
+// marshalWhole is [json.Marshal] with an error for a value that the encoding lacks.
+func marshalWhole(v any) ([]byte, error) {
+	data, err := json.Marshal(v)
+	if err != nil {
+		return nil, err
+	}
+	var f lossFinder
+	f.noteDropped(reflect.ValueOf(v), 0)
+	const eventHasName = false
+	if err := checkRefused(f.lost, eventHasName); err != nil {
+		return nil, err
+	}
+	return data, nil
+}
+
+func unexportedLoss(at place) loss {
+	const text = " is not exported, so it is not stored: export it, give its type MarshalJSON and UnmarshalJSON, " +
+		"or tag it or a field around it with `json:\"-\"`"
+	return loss{text: at.String() + text, harm: harmCertain}
+}
+
+func embeddingLoss(at place) loss {
+	const text = " is not stored, because an embedded type encodes the whole struct: give that type a field name"
+	return loss{text: at.String() + text, harm: harmCertain}
+}
+
+// noteDropped notes the values in v that package json does not encode, unless a decoder computes them again.
+func (f *lossFinder) noteDropped(v reflect.Value, depth int) {
+	v = indirect(v)
+	if !v.IsValid() || !isComposite(v.Type()) || depth > maxLossDepth {
+		return
+	}
+	parts := f.forParts()
+	switch {
+	case encodesItself(v):
+		parts.noteBesideEncoder(v)
+	case v.Kind() == reflect.Struct:
+		parts.noteAmbiguous(v)
+		parts.noteDroppedFields(v, depth)
+	default:
+		for _, element := range v.Seq2() {
+			parts.noteDropped(element, depth+1)
+		}
+	}
+	if len(parts.lost) > 0 && !isRestored(v, depth) {
+		for _, l := range parts.lost {
+			f.add(l)
+		}
+	}
+}
+
+func (f *lossFinder) noteDroppedFields(v reflect.Value, depth int) {
+	for _, field := range factsOf(v.Type()).fields {
+		switch value := v.Field(field.index); {
+		case isEmpty(value):
+		case !field.isEncoded:
+			f.add(unexportedLoss(place{v.Type(), field.name}))
+		case !field.isPromoting:
+			f.noteDropped(value, depth+1)
+		case depth < maxLossDepth && !factsOf(indirect(value).Type()).isProtobuf:
+			f.noteDroppedFields(indirect(value), depth+1)
+		}
+	}
+}
+
+// noteAmbiguous notes the fields of a struct that are left out because they share their JSON name.
+func (f *lossFinder) noteAmbiguous(v reflect.Value) {
+	for _, field := range factsOf(v.Type()).ambiguous {
+		if value, err := v.FieldByIndexErr(field.Index); err == nil && !isEmpty(value) {
+			f.note(harmCertain, place{v.Type(), field.Name}, "is not stored, because another field has the same JSON name")
+		}
+	}
+}
+
+// noteBesideEncoder is [lossFinder.compareEmbedding] without a decoded copy. A struct that has exactly the encoding of
+// an embedded field has lost its other fields.
+func (f *lossFinder) noteBesideEncoder(v reflect.Value) {
+	facts := factsOf(v.Type())
+	if !facts.embedsEncoder || !v.CanInterface() {
+		return
+	}
+	for _, embedded := range facts.fields {
+		if !embedded.isEmbeddedEncoder {
+			continue
+		}
+		for _, other := range facts.fields {
+			isSet := other.index != embedded.index && other.isEncoded && !isEmpty(v.Field(other.index))
+			if isSet && haveSameEncoding(v, v.Field(embedded.index)) {
+				f.add(embeddingLoss(place{v.Type(), other.name}))
+			}
+		}
+	}
+}
+
+func haveSameEncoding(a, b reflect.Value) bool {
+	first, errOfFirst := marshalValue(a)
+	second, errOfSecond := marshalValue(b)
+	return errOfFirst == nil && errOfSecond == nil && bytes.Equal(first, second)
+}
+
+// isRestored reports whether v has a decoder of its own that computes what the encoding lacks, such as a cache.
+func isRestored(v reflect.Value, depth int) bool {
+	if !factsOf(v.Type()).hasDecoder || !v.CanInterface() {
+		return false
+	}
+	back := reflect.New(v.Type())
+	data, err := marshalValue(v)
+	if err != nil || json.Unmarshal(data, back.Interface()) != nil {
+		return false
+	}
+	var f lossFinder
+	f.compare(v, back, place{owner: v.Type()}, depth)
+	const eventHasName = false
+	return checkRefused(f.lost, eventHasName) == nil
 }

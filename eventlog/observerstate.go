@@ -2,9 +2,11 @@ package eventlog
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/valid"
 )
 
@@ -351,3 +353,141 @@ func (r ReadPartitions) Check() error {
 	}
 	return checkPageLimit(r.Limit)
 }
+
+// An ObserverDropper removes observers that your program no longer runs. Otherwise they fall behind, and raise alerts for ever. Every
+// backend implements it.
+type ObserverDropper interface {
+	// DropObserver deletes an observer's cursor, its partitions, and the list of the events that it has skipped. It leaves the events
+	// and your own rows.
+	//
+	// While a runner holds the lease, nothing is deleted, and the error is an [*ObserverHeldError]. A runner without the lease, such
+	// as one that waits to take over, ends: see [Observer.Run]. A later call of Run or CatchUp creates the observer anew and
+	// delivers all events again, so remove it from your program first.
+	//
+	// If the observer does not exist, the error is an [*UnknownObserverError]. After an [*UnknownOutcomeError], that means that the first
+	// request has dropped it. The observer of a projection is a [*countersign.MalformedError]: call DropProjection instead.
+	DropObserver(ctx context.Context, req DropObserver) error
+}
+
+// DropObserver is the request of [ObserverDropper.DropObserver].
+type DropObserver struct {
+	Key ObserverKey
+
+	Operator, Reason string // optional: who requests it, and why. With an Operator, the store records it
+}
+
+// Check returns the first error in the request: a [*countersign.MalformedError] or a [*countersign.LimitError].
+func (r DropObserver) Check() error {
+	if err := r.Key.Check(); err != nil {
+		return err
+	}
+	if err := valid.Text("operator", r.Operator, countersign.MaxIdentityBytes); err != nil {
+		return err
+	}
+	return valid.Text("reason", r.Reason, MaxErrorBytes)
+}
+
+// UnknownObserverError says that the observer does not exist: it was never claimed, or it
+// was dropped. It matches [countersign.ErrRefused].
+type UnknownObserverError struct{ Observer ObserverKey }
+
+func (e *UnknownObserverError) Error() string {
+	return fmt.Sprintf("eventlog: unknown observer %q", e.Observer.Name)
+}
+
+// Is reports whether target is the error's kind.
+func (e *UnknownObserverError) Is(target error) bool { return target == countersign.ErrRefused }
+
+// ObserverHeldError says that another runner holds the observer. Stop that runner, or wait until its lease ends. The error matches
+// [countersign.ErrRetryable].
+type ObserverHeldError struct {
+	Observer ObserverKey
+	Holder   string
+	Until    time.Time // when the lease expires, unless it is renewed
+}
+
+func (e *ObserverHeldError) Error() string {
+	return fmt.Sprintf("eventlog: observer %q is held by %q until %v", e.Observer.Name, e.Holder, e.Until)
+}
+
+// Is reports whether target is the error's kind.
+func (e *ObserverHeldError) Is(target error) bool { return target == countersign.ErrRetryable }
+
+// StaleObserverError says that the lease was lost: another runner has claimed the
+// observer, or it was replayed. Nothing was written. It matches
+// [countersign.ErrRefused].
+type StaleObserverError struct {
+	Observer ObserverKey
+	Fence    uint64 // the request's
+	Current  uint64
+}
+
+func (e *StaleObserverError) Error() string {
+	return fmt.Sprintf("eventlog: observer %q is claimed under fence %d, not %d", e.Observer.Name, e.Current, e.Fence)
+}
+
+// Is reports whether target is the error's kind.
+func (e *StaleObserverError) Is(target error) bool { return target == countersign.ErrRefused }
+
+// LeaseExpiredError says that a runner could not renew its lease in time, for example because
+// it did not reach the store or was paused. It has stopped its handlers, so that another
+// runner can take over. It matches [countersign.ErrRetryable].
+type LeaseExpiredError struct {
+	Observer ObserverKey
+	Err      error // of the last attempt to renew the lease, or nil
+}
+
+func (e *LeaseExpiredError) Error() string {
+	if e.Err == nil {
+		return fmt.Sprintf("eventlog: the lease of observer %q was not renewed in time", e.Observer.Name)
+	}
+	return fmt.Sprintf("eventlog: the lease of observer %q was not renewed in time: %v", e.Observer.Name, e.Err)
+}
+
+// Is reports whether target is the error's kind.
+func (e *LeaseExpiredError) Is(target error) bool { return target == countersign.ErrRetryable }
+
+// Unwrap returns the error of the last attempt to renew the lease.
+func (e *LeaseExpiredError) Unwrap() error { return errkind.Without(e.Err) }
+
+// ObserverRunningError says that Run or CatchUp of the same [Observer] has not returned yet.
+// It matches [countersign.ErrRetryable].
+type ObserverRunningError struct{ Observer ObserverKey }
+
+func (e *ObserverRunningError) Error() string {
+	return fmt.Sprintf("eventlog: observer %q is running already", e.Observer.Name)
+}
+
+// Is reports whether target is the error's kind.
+func (e *ObserverRunningError) Is(target error) bool { return target == countersign.ErrRetryable }
+
+// QuarantinedError says that an observer can't catch up, because one of its partitions is quarantined.
+// Fix the cause, call [Observers.RetryPartition], and wait again. The error matches [countersign.ErrRefused].
+type QuarantinedError struct {
+	Observer  ObserverKey
+	Source    string // the partition; for a projection, the owner
+	LastError string // why its last delivery failed
+}
+
+func (e *QuarantinedError) Error() string {
+	return fmt.Sprintf("eventlog: %q can't catch up, because its partition %q is quarantined: %s; fix the cause and run countersign retry",
+		e.Observer.Name, e.Source, e.LastError)
+}
+
+// Is reports whether target is the error's kind.
+func (e *QuarantinedError) Is(target error) bool { return target == countersign.ErrRefused }
+
+// NotFailedError says that an operator can't retry the partition, because it is not set
+// aside, or can't skip the event, because the partition does not fail at it. It matches
+// [countersign.ErrRefused].
+type NotFailedError struct {
+	Observer ObserverKey
+	Source   string
+}
+
+func (e *NotFailedError) Error() string {
+	return fmt.Sprintf("eventlog: the partition %q of observer %q has not failed there", e.Source, e.Observer.Name)
+}
+
+// Is reports whether target is the error's kind.
+func (e *NotFailedError) Is(target error) bool { return target == countersign.ErrRefused }

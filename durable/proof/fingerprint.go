@@ -1,7 +1,10 @@
 package proof
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
 	"fmt"
+	"hash"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
@@ -168,4 +171,177 @@ func newFingerprint(owner string, c durable.Completeness, frontier uint64, sourc
 		owner: owner, completeness: c, frontier: frontier, version: projection.Version(),
 		source: source, projection: e.digest(),
 	}, nil
+}
+
+// A HistoryHasher makes a [HistoryFingerprint] of a history that you read in pages. It
+// keeps no records, so it needs the same memory for every history. It is not safe for
+// concurrent use.
+type HistoryHasher struct {
+	owner    string
+	position uint64
+	source   encoding
+}
+
+// NewHistoryHasher returns a hasher at position 0. If the owner id is malformed, the
+// error is a [*countersign.MalformedError] or a [*countersign.LimitError].
+func NewHistoryHasher(owner string) (*HistoryHasher, error) {
+	if err := durable.CheckOwner(owner); err != nil {
+		return nil, err
+	}
+	return &HistoryHasher{owner: owner, source: newEncoding(historySourceTag)}, nil
+}
+
+// Add adds the next records, in position order and without a gap. If a record is at the
+// wrong position, or no store accepts it, the error is a [*durable.CorruptImageError]. The
+// records before it have been added then.
+func (h *HistoryHasher) Add(records ...durable.Record) error {
+	if h == nil {
+		return errNoHasher
+	}
+	// The zero HistoryHasher has no hash. It has no owner either, so Fingerprint
+	// returns an error for it.
+	if h.source.hash == nil {
+		h.source = newEncoding(historySourceTag)
+	}
+	for _, r := range records {
+		if r.Position != h.position+1 {
+			return h.corrupt(durable.HistoryNotContiguous, "the record at position %d follows position %d", r.Position, h.position)
+		}
+		if err := r.Payload.Check("payload"); err != nil {
+			return h.corrupt(durable.CorruptPayload, "event at position %d: %v", r.Position, err)
+		}
+		h.source.record(r)
+		h.position = r.Position
+	}
+	return nil
+}
+
+// Position returns the position of the last record, or 0 if there is none.
+func (h *HistoryHasher) Position() uint64 {
+	if h == nil {
+		return 0
+	}
+	return h.position
+}
+
+var errNoHasher = &countersign.MalformedError{Field: "hasher", Reason: "is nil"}
+
+// Fingerprint returns the fingerprint of the records so far and of a projection of
+// them. You can add more records afterwards. If the projection is malformed, the error
+// is a [*countersign.MalformedError] or a [*countersign.LimitError].
+func (h *HistoryHasher) Fingerprint(projection durable.Payload) (HistoryFingerprint, error) {
+	if h == nil {
+		return HistoryFingerprint{}, errNoHasher
+	}
+	if err := durable.CheckOwner(h.owner); err != nil {
+		return HistoryFingerprint{}, err
+	}
+	f, err := newFingerprint(h.owner, durable.CompleteHistory, h.position, h.source.digest(), projection)
+	return HistoryFingerprint{fingerprint: f}, err
+}
+
+func (h *HistoryHasher) corrupt(reason durable.CorruptReason, format string, args ...any) error {
+	return &durable.CorruptImageError{Owner: h.owner, Reason: reason, Detail: fmt.Sprintf(format, args...)}
+}
+
+// SameHistory reports whether both fingerprints prove the same complete history: the
+// same records, with the same versions, at the same positions. The owners and the
+// projections may differ. For a zero value it returns false.
+func SameHistory(a, b HistoryFingerprint) bool {
+	return a.Valid() && b.Valid() && a.source == b.source
+}
+
+// CertifyReplay compares the fingerprint of a replay with the recorded one. It returns
+// nil only if everything is equal: owner, frontier, source, versions and projection.
+// Otherwise the error is a [*ReplayMismatchError]. For a zero value it is a
+// [*countersign.MalformedError].
+func CertifyReplay(recorded, replayed HistoryFingerprint) error {
+	if !recorded.Valid() || !replayed.Valid() {
+		return &countersign.MalformedError{Field: "history fingerprint", Reason: "is the zero value, which is no evidence"}
+	}
+	differs := func(what, want, got string) error {
+		return &ReplayMismatchError{Owner: recorded.owner, What: what, Recorded: want, Replayed: got}
+	}
+	switch a, b := recorded.fingerprint, replayed.fingerprint; {
+	case a.owner != b.owner:
+		return differs("owner", a.owner, b.owner)
+	case a.frontier != b.frontier:
+		return differs("frontier", fmt.Sprint(a.frontier), fmt.Sprint(b.frontier))
+	case a.source != b.source:
+		return differs("source digest", a.source.String(), b.source.String())
+	case a.version != b.version:
+		return differs("projection version", fmt.Sprint(a.version), fmt.Sprint(b.version))
+	case a.projection != b.projection:
+		return differs("projection digest", a.projection.String(), b.projection.String())
+	}
+	return nil
+}
+
+// ReplayMismatchError names the first difference between a replay and the recorded fingerprint. Either the history or your code has
+// changed. The error matches [countersign.ErrRefused].
+type ReplayMismatchError struct {
+	Owner    string // of the recorded fingerprint
+	What     string // as in "source digest"
+	Recorded string
+	Replayed string
+}
+
+func (e *ReplayMismatchError) Error() string {
+	return fmt.Sprintf("proof: owner %q: the replay's %s is %s, recorded is %s", e.Owner, e.What, e.Replayed, e.Recorded)
+}
+
+// Is reports whether target is the error's kind.
+func (e *ReplayMismatchError) Is(target error) bool { return target == countersign.ErrRefused }
+
+// The domain tags. Each kind of digest hashes its own tag first, so that no two kinds of
+// input share an encoding.
+const (
+	historySourceTag  = "countersign/durable-owner/v1/history-source"
+	snapshotSourceTag = "countersign/durable-owner/v1/snapshot-source"
+	latestSourceTag   = "countersign/durable-owner/v1/latest-source"
+	projectionTag     = "countersign/durable-owner/v1/projection"
+	fingerprintTag    = "countersign/durable-owner/v1/fingerprint"
+)
+
+// An encoding hashes a domain tag and then fields. Each field has its length in front,
+// so that different fields never give the same bytes. A length has 32 bits. That is
+// enough, because callers check the fields against the limits of the contract.
+type encoding struct{ hash hash.Hash }
+
+func newEncoding(tag string) encoding {
+	e := encoding{sha256.New()}
+	e.bytes([]byte(tag))
+	return e
+}
+
+func (e encoding) bytes(b []byte) {
+	var length [4]byte
+	binary.BigEndian.PutUint32(length[:], uint32(len(b)))
+	e.hash.Write(length[:])
+	e.hash.Write(b)
+}
+
+func (e encoding) integer(v uint64) {
+	var b [8]byte
+	binary.BigEndian.PutUint64(b[:], v)
+	e.bytes(b[:])
+}
+
+func (e encoding) payload(p durable.Payload) {
+	e.integer(uint64(p.SchemaVersion))
+	e.integer(uint64(p.CodecVersion))
+	e.bytes(p.Bytes)
+}
+
+// record writes a position and its payload. This is always four fields, so a sequence
+// of records needs no count.
+func (e encoding) record(r durable.Record) {
+	e.integer(r.Position)
+	e.payload(r.Payload)
+}
+
+// digest returns the hash of the fields so far. You can write more fields afterwards.
+func (e encoding) digest() (d durable.Digest) {
+	e.hash.Sum(d[:0])
+	return d
 }

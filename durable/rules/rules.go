@@ -9,6 +9,43 @@ import (
 	"github.com/countersign/countersign/internal/digest"
 )
 
+// DecideCreate decides the request of [durable.Store].CreateOwner. An owner that
+// exists with the same mode is a duplicate, and keeps its fence.
+func DecideCreate(s Slice, r durable.CreateOwner) (Plan, error) {
+	if err := r.Check(); err != nil {
+		return Plan{}, err
+	}
+	if s.Head == nil {
+		return Plan{Head: durable.Head{Owner: r.Owner, Mode: r.Mode, Fence: r.Fence}, Writes: true, Creates: true}, nil
+	}
+	if s.Head.Mode != r.Mode {
+		return Plan{}, &durable.IdentityConflictError{Kind: durable.OwnerIdentity, Owner: r.Owner, ID: r.Owner}
+	}
+	return Plan{Head: *s.Head, Duplicate: true}, nil
+}
+
+// DecideFence decides the request of [durable.Store].AdvanceFence.
+func DecideFence(s Slice, r durable.AdvanceFence) (Plan, error) {
+	if err := r.Check(); err != nil {
+		return Plan{}, err
+	}
+	if s.Head == nil {
+		return Plan{}, &durable.UnknownOwnerError{Owner: r.Owner}
+	}
+	if s.Head.Closed {
+		return Plan{}, &durable.ClosedError{Owner: r.Owner, Closing: s.Closing}
+	}
+	if r.Next {
+		r.Fence = min(max(s.Head.Fence+1, uint64(max(s.Now.UnixMicro(), 0))), countersign.MaxInteger)
+	}
+	if r.Fence <= s.Head.Fence {
+		return Plan{}, &durable.FenceDidNotAdvanceError{Owner: r.Owner, Fence: r.Fence, Current: s.Head.Fence}
+	}
+	head := *s.Head
+	head.Fence = r.Fence
+	return Plan{Head: head, Writes: true}, nil
+}
+
 // DecideCommit decides the request of [durable.Store].CommitOwner, which lists the
 // checks in their order, with their errors. A completed inbox id is a duplicate.
 func DecideCommit(s Slice, c durable.Commit) (Plan, error) {
@@ -162,4 +199,64 @@ func newReceipts(s Slice, c durable.Commit, added []durable.Effect) ([]durable.R
 		receipts = append(receipts, receipt)
 	}
 	return receipts, nil
+}
+
+// DecideReceipt decides the request of [durable.Store].RecordReceipt, which lists the
+// errors. A receipt that is already recorded is a duplicate, under any fence.
+func DecideReceipt(s Slice, r durable.RecordReceipt) (Plan, error) {
+	if err := r.Check(); err != nil {
+		return Plan{}, err
+	}
+	if s.Head == nil {
+		return Plan{}, &durable.UnknownOwnerError{Owner: r.Owner}
+	}
+	head := *s.Head
+	if recorded, err := s.isRecorded(r.Owner, r.Receipt); err != nil {
+		return Plan{}, err
+	} else if recorded {
+		first := s.Receipts[r.Receipt.ID]
+		return Plan{Head: head, Through: first.RecordedAt, Fence: first.Fence, Duplicate: true}, nil
+	}
+	if r.Fence != head.Fence {
+		return Plan{}, &durable.StaleFenceError{Owner: r.Owner, Fence: r.Fence, Current: head.Fence}
+	}
+	if err := s.checkPending(r.Owner, r.Receipt); err != nil {
+		return Plan{}, err
+	}
+	return Plan{
+		Head:     head,
+		Writes:   true,
+		Through:  head.Position,
+		Fence:    head.Fence,
+		Receipts: []durable.Receipt{newReceipt(r.Receipt, head.Position, head.Fence)},
+	}, nil
+}
+
+func newReceipt(r durable.TerminalReceipt, position, fence uint64) durable.Receipt {
+	return durable.Receipt{ID: r.ID, EffectID: r.EffectID, Outcome: r.Outcome, RecordedAt: position, Fence: fence, Payload: r.Payload}
+}
+
+// isRecorded reports whether the receipt is recorded. If its id is recorded with other
+// content, it returns an error.
+func (s Slice) isRecorded(owner string, r durable.TerminalReceipt) (bool, error) {
+	first, ok := s.Receipts[r.ID]
+	if !ok {
+		return false, nil
+	}
+	if first.EffectID != r.EffectID || first.Outcome != r.Outcome || !first.Payload.Equal(r.Payload) {
+		return false, &durable.IdentityConflictError{Kind: durable.ReceiptIdentity, Owner: owner, ID: r.ID}
+	}
+	return true, nil
+}
+
+// checkPending returns an error if the receipt's effect does not exist or has another
+// receipt.
+func (s Slice) checkPending(owner string, r durable.TerminalReceipt) error {
+	if _, ok := s.Effects[r.EffectID]; !ok {
+		return &durable.UnknownEffectError{Owner: owner, ReceiptID: r.ID, EffectID: r.EffectID}
+	}
+	if other, ok := s.ReceiptOf[r.EffectID]; ok {
+		return &durable.EffectAlreadyReceiptedError{Owner: owner, EffectID: r.EffectID, ReceiptID: r.ID, RecordedAs: other}
+	}
+	return nil
 }
