@@ -1,9 +1,12 @@
 package countersigntest
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -335,4 +338,193 @@ func earliest(times ...time.Time) (first time.Time) {
 		}
 	}
 	return first
+}
+
+// flowWorkers returns w, and the other workers of its service that were given a flow. A worker that has only jobs is
+// left to the test, which may not want to run them.
+func flowWorkers(w *occurrence.Worker) []*occurrence.Worker {
+	all := []*occurrence.Worker{w}
+	if w == nil { // RunDue returns the error
+		return all
+	}
+	for _, other := range jobstep.WorkerOf(w).Siblings {
+		sibling := other.(*occurrence.Worker)
+		if carried := jobstep.WorkerOf(sibling); len(carried.Flows) > 0 || carried.Err != nil {
+			all = append(all, sibling)
+		}
+	}
+	return all
+}
+
+// runWorkers runs what is due, and returns the due jobs that could not begin. One worker can start or wake a flow of
+// another, so the workers run round-robin until each has been drained since the last job. The followers of their
+// service catch up before the first job, and after each turn that has run one.
+func (m *mover) runWorkers() []occurrence.Backlog {
+	m.t.Helper()
+	workers := flowWorkers(m.worker)
+	left := make([][]occurrence.Backlog, len(workers))
+	m.catchUp()
+	for turn, drained := 0, 0; drained < len(workers); turn++ {
+		if turn > mostRuns*len(workers) {
+			m.t.Fatalf("countersigntest: the workers have woken each other %d times while the clock stood still: "+
+				"check that each round of a flow sleeps, or waits for something that takes time", mostRuns)
+		}
+		i := turn % len(workers)
+		handled, err := runDue(m.t, workers[i])
+		if len(workers) > 1 && errors.Is(err, jobstep.ErrNoHandlers) { // the other workers have all the handlers
+			err = nil
+		}
+		checkRunError(m.t, err)
+		m.isKilled = errors.Is(err, errKilled)
+		if m.isKilled {
+			return nil
+		}
+		for _, job := range slices.Concat(handled.Failed, handled.Postponed) {
+			if jobstep.IsFlow(job.Trigger) {
+				m.noteRun(withHistory(m.t, job))
+			}
+		}
+		left[i] = handled.Left
+		switch {
+		case len(handled.Done)+len(handled.Failed)+len(handled.Postponed) == 0:
+			drained++
+		case m.catchUp():
+			drained = 0
+		default:
+			drained = 1
+		}
+	}
+	return slices.Concat(left...)
+}
+
+// catchUp runs the observers and projections of the worker's service, and reports whether they have had work.
+func (m *mover) catchUp() bool {
+	m.t.Helper()
+	if m.worker == nil {
+		return false
+	}
+	drain := jobstep.WorkerOf(m.worker).CatchUp
+	return drain != nil && drainWatched(m.t, drain)
+}
+
+// A roundGuard ends a call of RunDue in which a flow continues for ever. A round that has taken a signal or has waited for a child needs
+// no pause, so such a flow can always be due, although the clock stands still.
+type roundGuard struct {
+	mu      sync.Mutex
+	rounds  map[flowstore.Ref]int // that have ended in the latest call
+	stop    context.CancelFunc    // ends that call
+	mistake string
+}
+
+// guardsMu lets several goroutines call [Work] with one worker.
+var guardsMu sync.Mutex
+
+// guardOf returns the guard that watches a worker's flows. It stays with the worker, because other goroutines may be running that.
+func guardOf(w *occurrence.Worker) *roundGuard {
+	guard := &roundGuard{}
+	if w == nil {
+		return guard
+	}
+	guardsMu.Lock()
+	defer guardsMu.Unlock()
+	hooks := jobstep.WorkerOf(w)
+	if earlier, isGuarded := hooks.Watcher.(*roundGuard); isGuarded {
+		return earlier
+	}
+	if hooks.Watcher == nil {
+		hooks.Watcher = guard
+	}
+	return guard
+}
+
+// runDue is RunDue of a worker whose runs the guard is told of.
+func (g *roundGuard) runDue(t testing.TB, w *occurrence.Worker) (occurrence.Handled, error) {
+	t.Helper()
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	g.mu.Lock()
+	g.rounds = map[flowstore.Ref]int{}
+	g.stop = stop
+	g.mu.Unlock()
+
+	handled, err := w.RunDue(ctx)
+
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.rounds = nil
+	if g.mistake != "" {
+		t.Fatalf("countersigntest: %s", g.mistake)
+	}
+	return handled, err
+}
+
+// AfterRun implements [jobstep.Watcher].
+func (g *roundGuard) AfterRun(f jobstep.Function, _ bool, _ []byte) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if f.Step != flowstore.ContinuedName || g.rounds == nil {
+		return
+	}
+	flow := refOf(f)
+	g.rounds[flow]++
+	if g.rounds[flow] > mostRounds {
+		const text = "%s has continued %d times while the clock stood still: check that each round sleeps, or waits for something that takes time"
+		g.mistake = fmt.Sprintf(text, describeFlow(flow), mostRounds)
+		g.stop()
+	}
+}
+
+// BeforeStep implements [jobstep.Watcher].
+func (*roundGuard) BeforeStep(jobstep.Function, bool) {}
+
+// AfterFunction implements [jobstep.Watcher].
+func (*roundGuard) AfterFunction(jobstep.Function, any) {}
+
+// checkOtherQueues fails the test if a flow waits in a queue that nobody serves, as one does that was started without its Scope. A
+// queue outside of the worker's scope counts as served once any worker has claimed a job of it.
+func (m *mover) checkOtherQueues() {
+	m.t.Helper()
+	if m.isKilled {
+		return
+	}
+	store := storeOf(m.t, m.worker)
+	served := store.queues(store.scope)
+	var lines []string
+	for _, queue := range store.queues(countersign.Scope{}) {
+		if slices.Contains(served, queue) {
+			continue
+		}
+		jobs := store.listQueue(queue, "")
+		if slices.ContainsFunc(jobs, storedJob.wasClaimed) {
+			continue
+		}
+		for _, job := range jobs {
+			if jobstep.IsFlow(job.Trigger) && job.State == occurrence.Waiting {
+				lines = append(lines, fmt.Sprintf("flow %q with id %q in %s", job.ref().Name, job.IdempotencyID, describeQueue(queue)))
+			}
+		}
+	}
+	if len(lines) > 0 {
+		m.t.Fatalf("countersigntest: these flows have not begun, because the worker serves only %s:%s\n"+
+			"Start them with another Scope, or widen that of the worker. If another worker serves them, call Work with that one first.",
+			describeQueue(store.scope), indent(lines))
+	}
+}
+
+// wasClaimed reports whether a worker has had the job. A cancellation raises the epoch too.
+func (j storedJob) wasClaimed() bool {
+	return j.Attempt > 0 || (j.Epoch > 0 && j.State != occurrence.Cancelled)
+}
+
+// describeQueue names a queue, or all queues of an event store.
+func describeQueue(scope countersign.Scope) string {
+	switch {
+	case scope == countersign.DefaultScope():
+		return "the default queue"
+	case scope.Application:
+		return fmt.Sprintf("the application's queue of event store %q", scope.EventStore)
+	case scope.Namespace == "":
+		return fmt.Sprintf("the queues of event store %q", scope.EventStore)
+	}
+	return fmt.Sprintf("the queue of namespace %q in event store %q", scope.Namespace, scope.EventStore)
 }

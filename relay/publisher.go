@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/errkind"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/telemetry"
 )
 
 // A Publisher brings an effect to the outside world. It can get the same one again, with the same
@@ -34,6 +35,7 @@ func (f PublisherFunc) Publish(ctx context.Context, p Publication) error { retur
 type rejected struct{ err error }
 
 func (e *rejected) Error() string { return fmt.Sprint(e.err) }
+
 func (e *rejected) Unwrap() error { return e.err }
 
 // Rejected returns an error with which a [Publisher] says that the receiver has refused the effect for good.
@@ -65,3 +67,42 @@ func (e *LeaseExpiredError) Is(target error) bool { return target == countersign
 
 // Unwrap returns the error of the renewal.
 func (e *LeaseExpiredError) Unwrap() error { return errkind.Without(e.Err) }
+
+// An Origin says what has sent an outbox message, and for which tenant. It is stored with the message, and is no part of its
+// identity: a message that is sent again keeps its first origin.
+type Origin struct {
+	// Cause is [countersign.CauseOf] the sender's context: the message, job, delivery, partition or effect that was being handled.
+	// It is empty if there was none.
+	Cause countersign.Subject
+
+	// Tenant is the name of a namespace: the one that the sender has named, or else that of the job or observer that has sent the
+	// message. It is empty if there was none.
+	Tenant string
+
+	// IsKnown is false for a message that was stored by a release which kept no origins.
+	IsKnown bool
+}
+
+type telemetryKey struct{}
+
+// withTelemetry lets [TraceHeaders] find the telemetry of a store.
+func withTelemetry(ctx context.Context, s Store) context.Context {
+	return context.WithValue(ctx, telemetryKey{}, telemetry.Of(s))
+}
+
+// TraceHeaders returns the headers of W3C Trace Context that a [Publisher] sends with an effect, so that the receiver
+// continues the trace. ctx is the context of Publish. The library's publishers call it themselves.
+//
+// The headers name the span of ctx. If the relay's store has no [countersign.Telemetry], they name the span of the
+// commit. Each is either well-formed or empty: leave out an empty one.
+func TraceHeaders(ctx context.Context, p Publication) (traceparent, tracestate string) {
+	var h telemetry.Headers
+	if ctx != nil {
+		t, _ := ctx.Value(telemetryKey{}).(countersign.Telemetry)
+		h = telemetry.Current(ctx, t)
+	}
+	if h.Parent == "" {
+		h = telemetry.Stored(p.Trace)
+	}
+	return h.Parent, h.State
+}
