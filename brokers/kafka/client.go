@@ -1,15 +1,21 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/broker"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // A client is a user's client with what all sources and publishers on it must agree on.
@@ -126,4 +132,222 @@ func (c *client) ownedPartitions() map[partitionID]bool {
 		}
 	}
 	return owned
+}
+
+// logEnd makes listOffsets ask for the end of a log. A time in Unix milliseconds asks for the first offset from then on.
+const logEnd = -1
+
+// The isolation levels of Kafka's protocol. The end of a log is its high watermark for the first, and the start of its
+// oldest open transaction for the second.
+const (
+	readUncommitted int8 = 0
+	readCommitted   int8 = 1
+)
+
+// listOffsets asks the leaders of the partitions for an offset. The result lacks those that have not answered.
+func (c *client) listOffsets(ctx context.Context, ids []partitionID, at int64, isolation int8) map[partitionID]int64 {
+	if len(ids) == 0 {
+		return nil
+	}
+	byTopic := map[string][]kmsg.ListOffsetsRequestTopicPartition{}
+	for _, id := range ids {
+		p := kmsg.NewListOffsetsRequestTopicPartition()
+		p.Partition = id.number
+		p.Timestamp = at
+		byTopic[id.topic] = append(byTopic[id.topic], p)
+	}
+	request := kmsg.NewPtrListOffsetsRequest()
+	request.IsolationLevel = isolation
+	for name, partitions := range byTopic {
+		topic := kmsg.NewListOffsetsRequestTopic()
+		topic.Topic = name
+		topic.Partitions = partitions
+		request.Topics = append(request.Topics, topic)
+	}
+	offsets := map[partitionID]int64{}
+	for _, shard := range c.RequestSharded(ctx, request) {
+		response, ok := shard.Resp.(*kmsg.ListOffsetsResponse)
+		if !ok || shard.Err != nil {
+			continue
+		}
+		for _, topic := range response.Topics {
+			for _, p := range topic.Partitions {
+				if p.ErrorCode == 0 && p.Offset >= 0 {
+					offsets[partitionID{topic: topic.Topic, number: p.Partition}] = p.Offset
+				}
+			}
+		}
+	}
+	return offsets
+}
+
+// describeTopic asks a broker for the id and the partitions of a topic. It does not use the client's cache.
+func (c *client) describeTopic(ctx context.Context, name string) (kmsg.MetadataResponseTopic, error) {
+	topic := kmsg.NewMetadataRequestTopic()
+	topic.Topic = &name
+	request := kmsg.NewPtrMetadataRequest()
+	request.Topics = append(request.Topics, topic)
+	response, err := request.RequestWith(ctx, c)
+	if err != nil {
+		return kmsg.MetadataResponseTopic{}, err
+	}
+	if len(response.Topics) != 1 {
+		return kmsg.MetadataResponseTopic{}, errors.New("kafka: the broker has not described the topic")
+	}
+	return response.Topics[0], kerr.ErrorForCode(response.Topics[0].ErrorCode)
+}
+
+func findPartition(topic kmsg.MetadataResponseTopic, number int32) (p kmsg.MetadataResponseTopicPartition, isFound bool) {
+	for _, p := range topic.Partitions {
+		if p.Partition == number {
+			return p, true
+		}
+	}
+	return p, false
+}
+
+// A client joins its group as soon as it is made, and keeps its partitions even if nobody ever polls it. That happens
+// in the role web of package app, which runs no consumer. So a client is watched from Source or New until its first
+// poll:
+//
+//   - Nothing is done until fetched records wait in the client. A consumer that starts in time causes no rebalance, and
+//     the program finds its client as it has made it.
+//   - If the client has a source, its partitions then go to the rest of the group. The first Receive takes them back.
+//   - Otherwise there is only a warning. A client without a source may belong to a loop of the user's that starts late,
+//     and nothing would tell us to subscribe it again. A client whose broker resolves its regular expression could
+//     never join again.
+
+const (
+	checkUnreadEvery = time.Second
+	// releaseUnreadAfter is how long records can wait for the first Receive of a source.
+	releaseUnreadAfter = 2 * time.Second
+)
+
+const warnUnread = "kafka: a client holds partitions of its consumer group, and nobody reads their records: " +
+	"make the consumer's client inside the function that you give to Service.Add, and the publisher's without kgo.ConsumerGroup"
+
+// expectSource notes that a source was made for the client. log is the logger of that source, or nil.
+func (c *client) expectSource(log *slog.Logger) {
+	c.sourceLog.Store(cmp.Or(log, slog.Default()))
+	c.watchUnread()
+}
+
+// watchUnread starts the watch, unless it has begun already or the client is in no group.
+func (c *client) watchUnread() {
+	if option[string](c, kgo.ConsumerGroup) != "" && !c.isWatched.Swap(true) {
+		go c.keepUnreadMoving()
+	}
+}
+
+// keepUnreadMoving runs until the client is polled or closed, or until it has warned.
+func (c *client) keepUnreadMoving() {
+	warnAfter := option[time.Duration](c, kgo.RebalanceTimeout) // Kafka's name for it is max.poll.interval.ms
+	var waitingSince time.Time
+	for runner.Sleep(c.Context(), checkUnreadEvery) == nil && !c.hasReader() {
+		// A client that a source would refuse may be meant for something else.
+		if c.BufferedFetchRecords() == 0 || checkSource(c) != nil {
+			waitingSince = time.Time{}
+			continue
+		}
+		if waitingSince.IsZero() {
+			waitingSince = time.Now()
+		}
+		waited := time.Since(waitingSince)
+		log := c.sourceLog.Load()
+		canRelease := log != nil && !c.brokerResolvesRegex()
+		switch {
+		case canRelease && waited >= releaseUnreadAfter:
+			log.Info("kafka: no consumer runs for a source, so its partitions go to the rest of the group until one does")
+			c.releaseUnread()
+			waitingSince = time.Time{}
+		case !canRelease && waited >= warnAfter:
+			cmp.Or(log, slog.Default()).Warn(warnUnread)
+			return
+		}
+	}
+}
+
+// hasReader reports whether a source has taken the client, or somebody else has polled records from it.
+func (c *client) hasReader() bool {
+	c.mu.Lock()
+	isTaken := c.isTaken
+	c.mu.Unlock()
+	return isTaken || len(c.UncommittedOffsets()) > 0
+}
+
+// releaseUnread gives up the partitions of a client that no source has taken.
+func (c *client) releaseUnread() {
+	c.mu.Lock()
+	earlier := c.rewound
+	c.mu.Unlock()
+	if earlier != nil { // the program has added topics since
+		c.purgeIfReleased(earlier)
+		return
+	}
+	_ = c.release(c.Context(), false) // it fails only if the client is closed
+}
+
+const (
+	// purgeEvery is how long a client without a source can hold the partitions that it has found again.
+	purgeEvery = 200 * time.Millisecond
+	// leaveAfter is how long such a client waits for its next source, if it must leave its group for good.
+	leaveAfter = 5 * time.Second
+)
+
+var errLeftGroup = errors.New("a client with ConsumeRegex and ServerSideBalancer leaves its group after its consumer has stopped: make a new client")
+
+// stayOut keeps a client with ConsumeRegex from holding partitions that nobody polls, until a source takes it or it is
+// closed. release is the channel of the release that it continues.
+//
+// Each refresh of the metadata subscribes such a client to its topics again, so they are purged whenever they are back.
+// If the broker resolves the expression, the client's subscription never changes, and it can only leave the group.
+func (c *client) stayOut(release chan struct{}) {
+	brokerResolves := c.brokerResolvesRegex()
+	pause := purgeEvery
+	if brokerResolves {
+		pause = leaveAfter
+	}
+	for runner.Sleep(c.Context(), pause) == nil {
+		if brokerResolves {
+			c.leaveIfReleased(release)
+			return
+		}
+		if !c.purgeIfReleased(release) {
+			return
+		}
+	}
+}
+
+// brokerResolvesRegex reports whether the client subscribes with its regular expression, instead of with the topics
+// that match it.
+func (c *client) brokerResolvesRegex() bool {
+	hasExclusions := len(option[[]string](c, kgo.ConsumeExcludeTopics)) > 0
+	return option[bool](c, kgo.ConsumeRegex) && option[bool](c, kgo.ServerSideBalancer) && !hasExclusions
+}
+
+func (c *client) leaveIfReleased(release chan struct{}) {
+	c.mu.Lock()
+	isReleased := c.rewound == release
+	c.hasLeft = c.hasLeft || isReleased
+	c.mu.Unlock()
+	if isReleased {
+		c.LeaveGroup()
+	}
+}
+
+// purgeIfReleased holds the lock during the purge, so that no source begins with topics that are about to be purged.
+func (c *client) purgeIfReleased(release chan struct{}) (isReleased bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.rewound != release {
+		return false
+	}
+	topics := c.GetConsumeTopics()
+	for _, topic := range topics {
+		if !slices.Contains(c.released, topic) {
+			c.released = append(c.released, topic)
+		}
+	}
+	c.PurgeTopicsFromConsuming(topics...)
+	return true
 }

@@ -5,6 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"strconv"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -206,5 +209,193 @@ func checkAckPolicy(c jetstream.ConsumerConfig) error {
 	return &countersign.MalformedError{
 		Field:  "consumer's AckPolicy",
 		Reason: fmt.Sprintf("is %s, which loses messages whose handler fails: use jetstream.AckExplicitPolicy", c.AckPolicy),
+	}
+}
+
+// An arrival is a message that the server has sent.
+type arrival struct {
+	msg       jetstream.Msg
+	at        time.Time
+	deletions uint64 // of the source, at that time
+}
+
+// A buffer has the results of one request at a time.
+type buffer struct {
+	mu         sync.Mutex
+	arrivals   []arrival
+	isFetching bool
+	ended      uint64    // counts the requests, so that a caller waits for one and not also for those of other callers
+	failure    error     // of the latest request, until somebody takes it
+	changed    sync.Cond // uses mu
+
+	peak        int // the greatest capacity of a caller
+	windowBegan time.Time
+	takenNow    int // in this window
+	takenBefore int // in the window before it
+}
+
+func newBuffer() *buffer {
+	b := &buffer{}
+	b.changed.L = &b.mu
+	return b
+}
+
+// aheadWindow is for how long a source fetches ahead, at the recent pace of its handlers. So slow handlers keep no message
+// from other consumers.
+const aheadWindow = 100 * time.Millisecond
+
+// beginFetch returns how many messages to ask for, or 0. After any other result, the caller must call endFetch.
+func (b *buffer) beginFetch(capacity int, canFetchAhead bool) int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.peak = max(b.peak, capacity)
+	wanted := capacity
+	if canFetchAhead {
+		b.moveWindow()
+		wanted += min(max(b.takenNow, b.takenBefore), b.peak-1)
+	}
+	if b.isFetching || b.failure != nil || len(b.arrivals) > wanted/2 {
+		return 0
+	}
+	b.isFetching = true
+	return wanted - len(b.arrivals)
+}
+
+func (b *buffer) moveWindow() {
+	age := time.Since(b.windowBegan)
+	if age < aheadWindow {
+		return
+	}
+	b.takenBefore = b.takenNow
+	if age > 2*aheadWindow {
+		b.takenBefore = 0
+	}
+	b.takenNow = 0
+	b.windowBegan = time.Now()
+}
+
+func (b *buffer) add(a arrival) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.arrivals = append(b.arrivals, a)
+	b.changed.Broadcast()
+}
+
+func (b *buffer) endFetch(failure error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.isFetching = false
+	b.ended++
+	b.failure = failure
+	b.changed.Broadcast()
+}
+
+// take returns the next message. It waits while a request is open. If that ends without one, take returns its failure, which can be nil.
+func (b *buffer) take() (a arrival, failure error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for ended := b.ended; len(b.arrivals) == 0 && b.isFetching && b.ended == ended; {
+		b.changed.Wait()
+	}
+	if len(b.arrivals) == 0 {
+		failure = b.failure
+		b.failure = nil
+		return arrival{}, failure
+	}
+	a = b.arrivals[0]
+	b.arrivals[0] = arrival{}
+	b.arrivals = b.arrivals[1:]
+	b.takenNow++
+	return a, nil
+}
+
+// takeAll waits for the end of an open request, and empties the buffer.
+func (b *buffer) takeAll() []arrival {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for ended := b.ended; b.isFetching && b.ended == ended; {
+		b.changed.Wait()
+	}
+	all := b.arrivals
+	b.arrivals = nil
+	b.failure = nil
+	b.peak = 0
+	return all
+}
+
+// A retention says which messages a stream deletes by itself.
+type retention struct {
+	maxAge time.Duration // 0 if the stream has no MaxAge, or if that is unknown
+	readAt time.Time
+}
+
+// rereadRetention is how long a change of the stream's MaxAge can go unnoticed.
+const rereadRetention = time.Minute
+
+// readRetention asks the server if that is due. After a failure the former value stays: a client may be allowed to fetch, but not to ask.
+func (s *source) readRetention(ctx context.Context) {
+	info := s.consumer.CachedInfo()
+	known := *s.retention.Load()
+	if s.o.JetStream == nil || info == nil || time.Since(known.readAt) < rereadRetention {
+		return
+	}
+	asking, cancel := context.WithTimeout(ctx, fetchWait)
+	defer cancel()
+	if stream, err := s.o.JetStream.Stream(asking, info.Stream); err == nil {
+		known.maxAge = stream.CachedInfo().Config.MaxAge
+	}
+	known.readAt = time.Now()
+	s.retention.Store(&known)
+}
+
+// expiry returns when the server deletes a message for its age, or the zero time.
+func (s *source) expiry(msg jetstream.Msg, published time.Time) time.Time {
+	age := s.retention.Load().maxAge
+	text := msg.Headers().Get(jetstream.MsgTTLHeader)
+	if text == "never" {
+		return time.Time{}
+	}
+	if own := parseTTL(text); own > 0 && (age == 0 || own < age) {
+		age = own
+	}
+	return broker.Expiry(published, age)
+}
+
+// parseTTL takes seconds or a duration, as the server does. It returns 0 for anything else.
+func parseTTL(text string) time.Duration {
+	if text == "" {
+		return 0
+	}
+	if seconds, err := strconv.ParseInt(text, 10, 32); err == nil {
+		return time.Duration(seconds) * time.Second
+	}
+	ttl, _ := time.ParseDuration(text)
+	return ttl
+}
+
+// timeoutsBeforeWarning is how many refreshes in a row must go unanswered. They take over 20 seconds, which is longer
+// than the election of a leader.
+const timeoutsBeforeWarning = 3
+
+// A silenceWatch warns while the server doesn't answer. A fetch from a frozen server ends without an error, so the
+// outage would look like an empty stream. The watch only reads the results of refreshes, and sends no request itself.
+type silenceWatch struct {
+	hasAnswered atomic.Bool  // a server also ignores a client that may fetch but not ask, and that is no outage
+	timeouts    atomic.Int64 // since the latest answer
+}
+
+// note takes the result of one refresh.
+func (w *silenceWatch) note(ctx context.Context, err error) {
+	if err == nil {
+		w.hasAnswered.Store(true)
+		w.timeouts.Store(0)
+		return
+	}
+	isTimeout := errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil
+	if !isTimeout || !w.hasAnswered.Load() {
+		return
+	}
+	if w.timeouts.Add(1) >= timeoutsBeforeWarning {
+		slog.WarnContext(ctx, module+": the server does not answer: check it, and in a cluster connect with nats.PingInterval(5*time.Second), so that the client soon tries another node")
 	}
 }

@@ -5,10 +5,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"math"
+	"path"
+	"strings"
 	"sync/atomic"
 	"time"
+	"unicode/utf8"
 
 	gcppubsub "cloud.google.com/go/pubsub/v2"
 	"cloud.google.com/go/pubsub/v2/apiv1/pubsubpb"
@@ -16,10 +20,12 @@ import (
 	"github.com/countersign/countersign/internal/broker"
 	"github.com/countersign/countersign/internal/pull"
 	"github.com/googleapis/gax-go/v2"
+	"github.com/googleapis/gax-go/v2/apierror"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 // SourceOptions are the options of [Source]. The zero value is useful.
@@ -260,4 +266,145 @@ func (s *subscription) keyOf(msg *pubsubpb.PubsubMessage) string {
 	asSent := proto.CloneOf(msg)
 	asSent.Attributes[HeaderID] = senderID
 	return broker.KeyOfLetter(s.options.Key, msg, asSent, msg.GetAttributes()[HeaderID])
+}
+
+func (s *subscription) acknowledge(ctx context.Context, ackIDs []string) []error {
+	request := &pubsubpb.AcknowledgeRequest{Subscription: s.settings.Cached().name, AckIds: ackIDs}
+	return ackErrors(ackIDs, s.client.SubscriptionAdminClient.Acknowledge(ctx, request, noRetry))
+}
+
+func (s *subscription) modifyAckDeadline(ctx context.Context, ackIDs []string, seconds int32) []error {
+	request := &pubsubpb.ModifyAckDeadlineRequest{Subscription: s.settings.Cached().name, AckIds: ackIDs, AckDeadlineSeconds: seconds}
+	return ackErrors(ackIDs, s.client.SubscriptionAdminClient.ModifyAckDeadline(ctx, request, noRetry))
+}
+
+// ackErrors returns what the error of a request means for each of its ack ids. With exactly-once delivery,
+// one id fails the whole request, and the error's metadata name it.
+func ackErrors(ackIDs []string, err error) []error {
+	errs := make([]error, len(ackIDs))
+	if err == nil {
+		return errs
+	}
+	var failures map[string]string
+	if apiErr, ok := apierror.FromError(err); ok {
+		failures = apiErr.Metadata()
+	}
+	namesIDs := false
+	for _, id := range ackIDs {
+		namesIDs = namesIDs || failures[id] != ""
+	}
+	for i, id := range ackIDs {
+		failure := failures[id]
+		switch {
+		case failure != "" && !strings.HasPrefix(failure, "TRANSIENT_"):
+			errs[i] = status.Error(codes.InvalidArgument, "pubsub: the delivery is no longer valid: "+failure)
+		case namesIDs || isTransient(err):
+			// Google's clients disagree on whether the ids beside a failed one have succeeded. A repetition tells.
+			errs[i] = pull.Transient(err)
+		default:
+			errs[i] = err
+		}
+	}
+	return errs
+}
+
+func isTransient(err error) bool {
+	switch status.Code(err) {
+	case codes.Aborted, codes.DeadlineExceeded, codes.Internal, codes.ResourceExhausted, codes.Unavailable:
+		return true
+	}
+	return false
+}
+
+var (
+	errLetterTooLarge = ack.Safe(errors.New("pubsub: the message is too large to be published again"))
+	errNoRoomForKey   = ack.Safe(errors.New("pubsub: the dead letter has no room for its key"))
+)
+
+// publishDeadLetter copies a message to a topic. If the topic refuses it, the consumer's store gets it.
+func (s *subscription) publishDeadLetter(ctx context.Context, topic string, msg *pubsubpb.PubsubMessage, key, reason string) error {
+	drops, err := s.routes.drops(ctx, topic)
+	if err != nil {
+		return err
+	}
+	if drops {
+		return fmt.Errorf("pubsub: %s has no subscription: create one, so that the topic keeps the dead letters", topic)
+	}
+	original := publishableAttributes(msg.GetAttributes())
+	letter := &pubsubpb.PubsubMessage{Data: msg.GetData(), Attributes: annotate(original, key, reason), OrderingKey: msg.GetOrderingKey()}
+	request := &pubsubpb.PublishRequest{Topic: topic, Messages: []*pubsubpb.PubsubMessage{letter}}
+	if isTooLarge(request) {
+		letter.Attributes = original
+	}
+	if isTooLarge(request) {
+		return broker.KeepInStore(ctx, errLetterTooLarge)
+	}
+	// Without the attribute, the message would come back with a new key. A replay from the store doesn't.
+	if key == msg.GetMessageId() && letter.Attributes[HeaderID] != key && broker.KeepInStore(ctx, errNoRoomForKey) == nil {
+		return nil
+	}
+	_, err = s.client.TopicAdminClient.Publish(ctx, request, noRetry)
+	if isInvalidMessage(err) { // for example, it does not fit the topic's schema
+		return broker.KeepInStore(ctx, err)
+	}
+	return err
+}
+
+// annotate adds the attributes of a dead letter as far as there is room, the most important first.
+func annotate(original map[string]string, key, reason string) map[string]string {
+	annotated := maps.Clone(original)
+	// Only the attribute is the sender's id, never the message's ID. A letter that is rejected again has it already.
+	if senderID := original[HeaderID]; original[HeaderSenderID] == "" && key != "" && senderID != "" && senderID != key {
+		if len(annotated) >= maxAttributes { // Key needs the sender's id, and finds the key again with it
+			return annotated
+		}
+		annotated[HeaderSenderID] = senderID
+	}
+	setIfRoom(annotated, HeaderID, key)
+	setIfRoom(annotated, HeaderReason, broker.Reason(reason))
+	return annotated
+}
+
+// publishableAttributes renames the attributes that Pub/Sub adds to a delivery, and refuses from a publisher.
+func publishableAttributes(delivered map[string]string) map[string]string {
+	attributes := make(map[string]string, len(delivered))
+	for name, value := range delivered {
+		if !strings.HasPrefix(strings.ToLower(name), "goog") {
+			attributes[name] = value
+		}
+	}
+	for name, value := range delivered {
+		if _, copied := attributes[name]; !copied {
+			setIfRoom(attributes, "x-"+name, value)
+		}
+	}
+	return attributes
+}
+
+func setIfRoom(attributes map[string]string, name, value string) {
+	_, replaces := attributes[name]
+	isValid := len(name) <= maxNameBytes && value != "" && len(value) <= maxValueBytes && utf8.ValidString(value)
+	if isValid && (replaces || len(attributes) < maxAttributes) {
+		attributes[name] = value
+	}
+}
+
+// decodeLetter is the method of [ack.ReplaySource]. The envelope has the whole name of the topic as its subject.
+func (s *subscription) decodeLetter(e ack.Envelope) (ack.Message, error) {
+	m := broker.ReadEnvelope(e, path.Base(e.Subject))
+	m.OrderKey = cmp.Or(m.OrderKey, string(e.RoutingKey))
+	m.IDIsPosition = true
+	if m.Traceparent == "" {
+		m.Traceparent = m.Headers.Get(clientTracePrefix + broker.HeaderTraceparent)
+		m.Tracestate = m.Headers.Get(clientTracePrefix + broker.HeaderTracestate)
+	}
+	m.KeyIsCustom = s.options.Key != nil
+	m.WasDeadLetter = m.WasDeadLetter || m.Headers.Get(sourceAttribute) != ""
+	if e.NeedsKey {
+		s.setKey(&m, &pubsubpb.PubsubMessage{
+			MessageId: e.ID, PublishTime: timestamppb.New(e.PublishedAt), OrderingKey: string(e.RoutingKey),
+			Attributes: maps.Collect(broker.HeaderTexts(e.Headers)), Data: e.Body,
+		})
+	}
+	return m, nil
 }

@@ -4,13 +4,19 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
+	"fmt"
 	"maps"
+	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	awssqs "github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+	"github.com/aws/smithy-go"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/broker"
 	"github.com/countersign/countersign/internal/pull"
@@ -245,4 +251,158 @@ func keyOfGroup(group string, msg types.Message) string {
 
 func systemAttribute(msg types.Message, name types.MessageSystemAttributeName) string {
 	return msg.Attributes[string(name)]
+}
+
+// A batch request succeeds even if some of its entries fail. The id of an entry is its index.
+
+func (q *queue) delete(ctx context.Context, handles []string) []error {
+	in := &awssqs.DeleteMessageBatchInput{QueueUrl: &q.settings.Cached().url}
+	for i, handle := range handles {
+		in.Entries = append(in.Entries, types.DeleteMessageBatchRequestEntry{Id: new(strconv.Itoa(i)), ReceiptHandle: &handle})
+	}
+	out, err := q.client.DeleteMessageBatch(ctx, in)
+	if err != nil {
+		return slices.Repeat([]error{err}, len(handles))
+	}
+	var succeeded []string
+	for _, entry := range out.Successful {
+		succeeded = append(succeeded, aws.ToString(entry.Id))
+	}
+	return entryErrors(len(handles), succeeded, out.Failed)
+}
+
+func (q *queue) changeVisibility(ctx context.Context, handles []string, seconds int32) []error {
+	in := &awssqs.ChangeMessageVisibilityBatchInput{QueueUrl: &q.settings.Cached().url}
+	for i, handle := range handles {
+		entry := types.ChangeMessageVisibilityBatchRequestEntry{Id: new(strconv.Itoa(i)), ReceiptHandle: &handle, VisibilityTimeout: seconds}
+		in.Entries = append(in.Entries, entry)
+	}
+	out, err := q.client.ChangeMessageVisibilityBatch(ctx, in)
+	if err != nil {
+		return slices.Repeat([]error{err}, len(handles))
+	}
+	var succeeded []string
+	for _, entry := range out.Successful {
+		succeeded = append(succeeded, aws.ToString(entry.Id))
+	}
+	return entryErrors(len(handles), succeeded, out.Failed)
+}
+
+var errNoResult = errors.New("sqs: the answer to a batch has no result for the message")
+
+// entryErrors returns the result of each entry. Only one that is listed as successful has no error.
+func entryErrors(count int, succeeded []string, failed []types.BatchResultErrorEntry) []error {
+	errs := make([]error, count)
+	for i := range errs {
+		id := strconv.Itoa(i)
+		at := slices.IndexFunc(failed, func(entry types.BatchResultErrorEntry) bool { return aws.ToString(entry.Id) == id })
+		if at >= 0 {
+			errs[i] = entryError(failed[at])
+		} else if !slices.Contains(succeeded, id) {
+			errs[i] = pull.Transient(errNoResult)
+		}
+	}
+	return errs
+}
+
+func entryError(entry types.BatchResultErrorEntry) error {
+	err := fmt.Errorf("sqs: %w", &smithy.GenericAPIError{Code: aws.ToString(entry.Code), Message: aws.ToString(entry.Message)})
+	if entry.SenderFault {
+		return err
+	}
+	return pull.Transient(err)
+}
+
+// reservedName matches the attributes that AWS services can set, and that SQS refuses from us.
+var reservedName = regexp.MustCompile(`(?i)^(aws|amazon)\.`)
+
+var errNoRoomForKey = ack.Safe(errors.New("sqs: the dead letter has no room for its key"))
+
+// sendDeadLetter copies a message to a queue, with its body as it came. If the queue refuses it, the consumer's store
+// gets it.
+func (q *queue) sendDeadLetter(ctx context.Context, queueURL string, msg types.Message, key, reason string) error {
+	original := attributes{}
+	for name, a := range msg.MessageAttributes {
+		if reservedName.MatchString(name) {
+			name = strings.Replace(name, ".", "_", 1)
+		}
+		original[name] = types.MessageAttributeValue{DataType: a.DataType, StringValue: a.StringValue, BinaryValue: a.BinaryValue}
+	}
+	annotated := annotate(original, key, reason)
+	// Without the attribute, a redrive gives the message a new key. A replay from the store doesn't.
+	needsKey := key == aws.ToString(msg.MessageId)
+	if needsKey && attributeText(annotated[HeaderID]) != key && broker.KeepInStore(ctx, errNoRoomForKey) == nil {
+		return nil
+	}
+	in := &awssqs.SendMessageInput{QueueUrl: &queueURL, MessageBody: msg.Body, MessageAttributes: annotated}
+	if isFIFO(queueURL) {
+		// The key won't do for deduplication: two conflicting messages have the same one.
+		id := aws.ToString(msg.MessageId)
+		in.MessageDeduplicationId = &id
+		in.MessageGroupId = new(cmp.Or(systemAttribute(msg, types.MessageSystemAttributeNameMessageGroupId), id))
+	}
+	_, err := q.client.SendMessage(ctx, in)
+	if _, tooLarge := sizeLimit(err); tooLarge {
+		if needsKey && broker.KeepInStore(ctx, errNoRoomForKey) == nil {
+			return nil
+		}
+		in.MessageAttributes = original
+		_, err = q.client.SendMessage(ctx, in)
+	}
+	if isInvalidMessage(err) {
+		return broker.KeepInStore(ctx, err)
+	}
+	return err
+}
+
+// annotate adds the attributes of a dead letter as far as there is room, the most important first.
+func annotate(original attributes, key, reason string) attributes {
+	annotated := maps.Clone(original)
+	// Only the attribute is the sender's id, never the MessageId. A letter that is rejected again has the id already.
+	senderID := attributeText(original[HeaderID])
+	if _, hasSenderID := original[HeaderSenderID]; !hasSenderID && key != "" && senderID != "" && senderID != key {
+		if len(annotated) >= maxAttributes { // Key needs the sender's id, and finds the key again with it
+			return annotated
+		}
+		annotated[HeaderSenderID] = newAttribute(senderID)
+	}
+	setIfRoom(annotated, HeaderID, key)
+	setIfRoom(annotated, HeaderReason, broker.Reason(reason))
+	return annotated
+}
+
+func setIfRoom(all attributes, name, value string) {
+	_, replaces := all[name]
+	if value != "" && (replaces || len(all) < maxAttributes) {
+		all[name] = newAttribute(value)
+	}
+}
+
+var errNotDecoded = ack.Safe(errors.New("sqs: the body does not fit its attribute " + HeaderEncoding))
+
+// decodeLetter is the method of [ack.ReplaySource]. The envelope has the queue's URL as its subject, and the body as SQS has it.
+func (q *queue) decodeLetter(e ack.Envelope) (ack.Message, error) {
+	e, msg, hasOriginal := broker.CutOriginal[types.Message](e)
+	if !hasOriginal {
+		msg = types.Message{MessageId: &e.ID, MessageAttributes: attributes{}}
+		for _, h := range e.Headers {
+			msg.MessageAttributes[h.Name] = newAttribute(string(h.Value))
+		}
+	}
+	msg.Body = new(string(e.Body))
+	payload, isDecoded := decodeBody(msg)
+	if !isDecoded {
+		return ack.Message{}, errNotDecoded
+	}
+	m := broker.ReadEnvelope(e, nameOf(e.Subject))
+	m.Payload = payload
+	if isFIFO(e.Subject) {
+		m.OrderKey = keyOfGroup(string(e.RoutingKey), msg)
+	}
+	m.KeyIsCustom = q.options.Key != nil
+	if e.NeedsKey {
+		msg.Body = new(string(payload))
+		m.Key = q.keyOf(msg)
+	}
+	return m, nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"strings"
 
 	"github.com/countersign/countersign/store"
@@ -157,4 +158,67 @@ func (h handle) QueryRowContext(ctx context.Context, query string, args ...any) 
 		h.ledger.noteWrite(h.owner)
 	}
 	return row
+}
+
+// checkIsolation returns an error if options ask for a higher level than the handler's transaction has. A savepoint
+// can't raise the level. SQLite is always serializable, and Postgres has nothing below READ COMMITTED.
+func (h handle) checkIsolation(ctx context.Context, options *sql.TxOptions) error {
+	if !h.isPostgres || options == nil || options.Isolation < sql.LevelRepeatableRead {
+		return nil
+	}
+	// The server is asked, because the level can also be the default of the database or the role.
+	level, err := h.ask(ctx, "SELECT pg_catalog.current_setting($1)", "transaction_isolation")
+	if err != nil {
+		return err
+	}
+	needed := "pgx.Serializable"
+	isEnough := level == "serializable"
+	if options.Isolation < sql.LevelSerializable {
+		needed = "pgx.RepeatableRead"
+		isEnough = isEnough || level == "repeatable read"
+	}
+	if isEnough {
+		return nil
+	}
+	return &store.StatementError{Err: fmt.Errorf("csgorm: Transaction or Begin asks for the isolation level %v, and the handler's "+
+		"transaction has %s: set postgres.Options.Isolation to %s, or lock the rows with FOR UPDATE instead", options.Isolation, level, needed)}
+}
+
+// A statementPool is the pool of a statement while it runs, and so of its hooks and associations. It keeps the
+// statement in the transaction:
+//
+//   - It has Commit. dbresolver sends every statement without that to a pool of its own.
+//   - It is not wrapped by a session with PrepareStmt, whose cached statements belong to other connections.
+type statementPool struct{ handle }
+
+var (
+	_ gorm.Tx               = (*statementPool)(nil)
+	_ gorm.ConnPoolBeginner = (*statementPool)(nil)
+)
+
+// newStatementPool returns the pool for the statement that db is about to run.
+func newStatementPool(h handle, db *gorm.DB) *statementPool {
+	_, h.handsOutRows = db.Get("rows") // Row and Rows set it
+	return &statementPool{h}
+}
+
+// BeginTx begins GORM's default transaction around a write.
+func (p *statementPool) BeginTx(ctx context.Context, options *sql.TxOptions) (gorm.ConnPool, error) {
+	return p.begin(ctx, options, false)
+}
+
+// Commit implements [gorm.TxCommitter], for a hook that calls it.
+func (p *statementPool) Commit() error {
+	if p.owner == nil {
+		return p.refuseEnding()
+	}
+	return p.owner.Commit()
+}
+
+// Rollback implements [gorm.TxCommitter], for a hook that calls it.
+func (p *statementPool) Rollback() error {
+	if p.owner == nil {
+		return p.refuseEnding()
+	}
+	return p.owner.Rollback()
 }
