@@ -4,19 +4,22 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"mime"
 	"net/http"
+	"regexp"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"connectrpc.com/connect/v2"
 	"connectrpc.com/connect/v2/connecthttp"
-	"google.golang.org/protobuf/reflect/protoreflect"
-
 	"github.com/countersign/countersign"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/gen/countersignv1/countersignv1connect"
 	"github.com/countersign/countersign/remote/internal/wire"
 	"github.com/countersign/countersign/store"
+	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 // Path begins the path of each call.
@@ -147,4 +150,205 @@ func dispatch(ctx context.Context, _ connect.Spec, stream connect.ServerStream) 
 	c.logRefusal(ctx, err)
 	c.logWithheld(ctx, err)
 	return wire.EncodeError(ctx, err)
+}
+
+// A dialect has the headers in which the protocols differ.
+type dialect struct {
+	encoding, acceptEncoding string
+	timeout                  string
+	timeoutForm              *regexp.Regexp
+	timeoutRemedy            string
+	hasEnvelope              bool
+	hasVersion               bool
+}
+
+var (
+	milliseconds = regexp.MustCompile(`^\d{1,10}$`)
+
+	connectCall = &dialect{
+		encoding: "Content-Encoding", acceptEncoding: "Accept-Encoding", hasVersion: true,
+		timeout: "Connect-Timeout-Ms", timeoutForm: milliseconds, timeoutRemedy: "send whole milliseconds, with at most ten digits",
+	}
+	connectStream = &dialect{
+		encoding: "Connect-Content-Encoding", acceptEncoding: "Connect-Accept-Encoding", hasVersion: true, hasEnvelope: true,
+		timeout: connectCall.timeout, timeoutForm: milliseconds, timeoutRemedy: connectCall.timeoutRemedy,
+	}
+	grpcCall = &dialect{
+		encoding: "Grpc-Encoding", acceptEncoding: "Grpc-Accept-Encoding", hasEnvelope: true,
+		timeout: "Grpc-Timeout", timeoutForm: regexp.MustCompile(`^0*\d{1,8}[HMSmun]$`), timeoutRemedy: "send at most eight digits and a unit, as in 1500m",
+	}
+)
+
+// A format says how the message of a request is written.
+type format struct {
+	*dialect
+	isJSON  bool
+	hasGzip bool
+}
+
+// checkHeaders returns the format of a request. It refuses all that connect would refuse by itself, because connect's errors have no
+// kind, and clients repeat those. It leaves the Content-Type without parameters, of which connect knows only one spelling.
+func checkHeaders(request, response http.Header, isStream bool) (format, error) {
+	mediaType, parameters, err := mime.ParseMediaType(request.Get("Content-Type"))
+	if err != nil {
+		mediaType = ""
+	}
+	f := format{isJSON: strings.HasSuffix(mediaType, "json")}
+	if f.dialect, err = dialectOf(mediaType, isStream); err != nil {
+		return f, err
+	}
+	request.Set("Content-Type", mediaType)
+	switch strings.ToLower(parameters["charset"]) {
+	case "", "utf-8", "utf8", "us-ascii":
+	default:
+		return f, &countersign.MalformedError{Field: "Content-Type", Reason: "has another charset than UTF-8: send UTF-8, and leave the charset out"}
+	}
+	switch encoding := request.Get(f.encoding); encoding {
+	case "", "identity":
+	case "gzip":
+		f.hasGzip = true
+	default:
+		response.Set(f.acceptEncoding, "gzip")
+		return f, &store.UnsupportedError{Capability: fmt.Sprintf("the compression %.40q: use gzip, or none", encoding)}
+	}
+	if timeout := request.Get(f.timeout); timeout != "" && !f.timeoutForm.MatchString(timeout) {
+		return f, &countersign.MalformedError{Field: f.timeout, Reason: "can't be read: " + f.timeoutRemedy}
+	}
+	if version := request.Get("Connect-Protocol-Version"); f.hasVersion && version != "" && version != "1" {
+		return f, &countersign.MalformedError{Field: "Connect-Protocol-Version", Reason: "is unknown: send 1, or leave it out"}
+	}
+	return f, nil
+}
+
+// dialectOf refuses the media types that a call can't have, such as the default of curl and of fetch.
+func dialectOf(mediaType string, isStream bool) (*dialect, error) {
+	switch mediaType {
+	case "application/grpc", "application/grpc+proto", "application/grpc+json",
+		"application/grpc-web", "application/grpc-web+proto", "application/grpc-web+json":
+		return grpcCall, nil
+	case "application/json", "application/proto":
+		if !isStream {
+			return connectCall, nil
+		}
+	case "application/connect+json", "application/connect+proto":
+		if isStream {
+			return connectStream, nil
+		}
+	}
+	if isStream {
+		return nil, &countersign.MalformedError{Field: "Content-Type", Reason: "is not that of a stream: use gRPC, or application/connect+json"}
+	}
+	return nil, &countersign.MalformedError{Field: "Content-Type", Reason: "is not that of a call: use application/json, or gRPC"}
+}
+
+const (
+	// A reader has stallTimeout for each chunk of a response, and lastTimeout once the server shuts down.
+	chunkBytes   = 256 << 10
+	stallTimeout = 30 * time.Second
+	lastTimeout  = 2 * time.Second
+)
+
+// A response is a [http.ResponseWriter] on which a reader that stalls can't block a call for ever.
+//
+// Errors of deadlines are ignored. They only say that middleware hides the connection, or that it is closed.
+type response struct {
+	http.ResponseWriter
+	controller *http.ResponseController
+	isStream   bool
+
+	mu        sync.Mutex
+	timeout   time.Duration
+	deadline  time.Time // as it was last set
+	isWriting bool      // so the handler has not returned, and other goroutines may use controller
+}
+
+func newResponse(w http.ResponseWriter) *response {
+	return &response{ResponseWriter: w, controller: http.NewResponseController(w), timeout: stallTimeout}
+}
+
+// canFlush reports whether Flush reaches the caller. It searches as [http.ResponseController] does.
+func (r *response) canFlush() bool {
+	for w := r.ResponseWriter; ; {
+		switch found := w.(type) {
+		case http.Flusher, interface{ FlushError() error }:
+			return true
+		case interface{ Unwrap() http.ResponseWriter }:
+			w = found.Unwrap()
+		default:
+			return false
+		}
+	}
+}
+
+// beginStream prepares a response whose messages must arrive one by one.
+func (r *response) beginStream() error {
+	if !r.canFlush() {
+		const advice = "streams behind this middleware: give its %T the method Unwrap or Flush"
+		return &store.UnsupportedError{Capability: fmt.Sprintf(advice, r.ResponseWriter)}
+	}
+	r.isStream = true
+	r.Header().Set("X-Accel-Buffering", "no") // for nginx
+	return nil
+}
+
+// liftDeadlines frees a long call from the timeouts of the http.Server. It reports whether that has worked.
+func (r *response) liftDeadlines() bool {
+	_ = r.controller.SetReadDeadline(time.Time{})
+	return r.controller.SetWriteDeadline(time.Time{}) == nil
+}
+
+// Write implements [http.ResponseWriter].
+func (r *response) Write(data []byte) (written int, err error) {
+	defer r.endWrite()
+	for chunk := range slices.Chunk(data, chunkBytes) {
+		r.beginWrite()
+		n, err := r.ResponseWriter.Write(chunk)
+		written += n
+		if err != nil {
+			return written, err
+		}
+	}
+	return written, nil
+}
+
+// Flush implements [http.Flusher]. If it fails, the request's context ends.
+func (r *response) Flush() {
+	r.beginWrite()
+	defer r.endWrite()
+	_ = r.controller.Flush()
+	if r.isStream { // HTTP/2 would end the stream at its deadline, even if it only waits for the store
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.setDeadline(time.Time{})
+	}
+}
+
+func (r *response) beginWrite() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.isWriting = true
+	if wanted := time.Now().Add(r.timeout); wanted.Sub(r.deadline).Abs() > time.Second/2 {
+		r.setDeadline(wanted)
+	}
+}
+
+func (r *response) endWrite() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.isWriting = false
+}
+
+// hurry leaves the reader only lastTimeout. Any goroutine can call it, also after the handler has returned.
+func (r *response) hurry() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.timeout = lastTimeout
+	if r.isWriting {
+		r.setDeadline(time.Now().Add(r.timeout))
+	}
+}
+
+func (r *response) setDeadline(deadline time.Time) {
+	r.deadline = deadline
+	_ = r.controller.SetWriteDeadline(deadline)
 }

@@ -2,12 +2,14 @@ package server
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/remote/internal/wire"
+	"golang.org/x/sync/semaphore"
+	"google.golang.org/protobuf/proto"
 )
 
 // The memory of all calls together is bounded. A call has a part of one budget at a time:
@@ -266,4 +268,80 @@ func (c *call) sendCharged(size int, send func() error) error {
 		c.freeMemory()
 	}
 	return send()
+}
+
+// refusalLogInterval is the minimum time between two lines about refusals, so that an overload does not flood the log.
+const refusalLogInterval = 10 * time.Second
+
+// A refusalCount counts the calls that have found no memory since the last line about them.
+type refusalCount struct {
+	mu       sync.Mutex
+	unlogged int
+	loggedAt time.Time
+}
+
+// add counts a refusal. It returns the number for a new line, or 0 if the last line is too recent.
+func (r *refusalCount) add() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.unlogged++
+	if time.Since(r.loggedAt) < refusalLogInterval {
+		return 0
+	}
+	count := r.unlogged
+	r.unlogged = 0
+	r.loggedAt = time.Now()
+	return count
+}
+
+// logRefusal logs that a call has found no memory. A caller that has left during its wait was not refused.
+func (c *call) logRefusal(ctx context.Context, err error) {
+	if !errors.Is(err, wire.ErrOverloaded) || ctx.Err() != nil {
+		return
+	}
+	if count := c.refusals.add(); count > 0 {
+		c.log.WarnContext(ctx, "remote: a call is refused, because the server has no memory for it",
+			"call", c.name, "caller", c.caller().Name, "refusals", count)
+	}
+}
+
+// The limits that store.proto states, apart from those of every store and those on lists, which the codecs check.
+const (
+	// maxPageBytes is for snapshots and pages of events. Like jobhost.RemoteClaimBytes for claims, it leaves room below
+	// the 4 MiB that gRPC clients read by default.
+	maxPageBytes = 3 << 20
+	// maxResponseBytes is for the reads that have no pages.
+	maxResponseBytes = 32 << 20
+
+	maxCauseBytes = 8 << 10 // the longest subject has five escaped names
+
+	longestWait    = time.Minute
+	shortestPeriod = 100 * time.Millisecond // between two snapshots
+
+	// defaultMaxStreams is for each caller. It lets two thousand workers reconnect before their old streams are found broken.
+	defaultMaxStreams = 4_000
+	maxObservers      = 64    // of each caller, because each one reads the database
+	maxFlowWaits      = 1_000 // likewise, but they read much less
+)
+
+// checkResponse returns a [*countersign.LimitError] if the response of a read is too large. To cut it would be worse: a receipt that
+// is left out looks like an effect that has not happened.
+func checkResponse(m proto.Message) error {
+	if size := proto.Size(m); size > maxResponseBytes {
+		return &countersign.LimitError{Field: "response", Unit: "bytes", Limit: maxResponseBytes, Actual: int64(size)}
+	}
+	return nil
+}
+
+// countFitting returns how many of the first items fit into a page.
+func countFitting[Item proto.Message](items []Item) int {
+	const pageBytes, itemBytes = 64, 6 // for the page's own fields, and for the tag and the length of an item
+	room := maxPageBytes - pageBytes
+	for i, item := range items {
+		room -= proto.Size(item) + itemBytes
+		if room < 0 {
+			return i
+		}
+	}
+	return len(items)
 }

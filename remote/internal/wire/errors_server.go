@@ -4,16 +4,18 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"strings"
 
 	"connectrpc.com/connect/v2"
 	"connectrpc.com/connect/v2/connecthttp"
 	"connectrpc.com/connect/v2/connectproto"
-	"google.golang.org/protobuf/proto"
-
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/eventlog"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/store"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 )
 
 // The metadata that repeats an Error's kind and type.
@@ -215,3 +217,104 @@ func describeKindless(err error) description {
 func untyped(code connect.Code, kind, message string) description {
 	return description{code: code, detail: &pb.Error{Kind: kind, Message: message}}
 }
+
+// advice is for the problems whose remedy in the core names Go's API. It is found by the beginning of a problem. The Go client makes
+// its errors from their details, and so keeps the core's remedies.
+var advice = []struct{ problem, remedy string }{
+	{"event store is empty", `a scope or a namespace needs its field eventStore, which is usually "default"`},
+	{"namespace is empty", "set the field namespace of the scope, or the field name of the namespace"},
+	{"trigger is empty", `name the job kind, such as "send-invoice"`},
+	{"idempotency id is empty", `set idempotencyId to an id from your data, such as "order-42"`},
+	{"occurrence id is not a SHA-256", "pass the id that RecordOccurrence has returned, and not the idempotency id"},
+	{"it is not JSON: ", "set payload to an object, such as {}, or to a string with JSON text"},
+	{"flow's name is empty", `set flow to the name of the flow, such as "checkout"`},
+	{"flow's id is empty", `set flowId to the idempotency id with which it was started, such as "order-42"`},
+	{"signal's name is empty", `set signal to the name that the flow waits for, such as "paid"`},
+	{"signal's id is empty", "set signalId to an id that is the same when you repeat the call, such as that of your job"},
+	{"signal is not JSON", "set payload to an object, such as {}, or to a string with JSON text"},
+	{"attempt limit is not between ", "correct attempts in the definition, or leave it out"},
+	{"limit of live leases is not between ", "correct concurrency in the definition, or leave it out"},
+	{"rate limit's ", `write it as in {"count": 10, "period": "1s"}`},
+	{"record has both a delay and a time", "set either delay or notBefore"},
+	{"record is to replace another one, and has no unique key", "set uniqueKey together with replace"},
+}
+
+// advised returns the message of a typed error with a remedy that a caller in any language can follow.
+func advised(detail *pb.Error, message string) string {
+	problem := detail.GetMalformed().GetField() + " " + detail.GetMalformed().GetReason()
+	if violations := detail.GetPayloadInvalid().GetViolations(); len(violations) == 1 {
+		problem = violations[0].GetMessage()
+	}
+	for _, a := range advice {
+		if end := strings.LastIndex(message, problem); end >= 0 && strings.HasPrefix(problem, a.problem) {
+			return message[:end] + problem + "; " + a.remedy
+		}
+	}
+	return message
+}
+
+// Newer versions of nginx pass on only 4 KiB of trailers. Those have the message percent-encoded, at up to three times its size, and
+// the message and the detail in base64. Both 3 × 512 + (512 + 1,200) × 4 / 3 and 3 × 128 + (128 + 2,450) × 4 / 3 are about 3,820
+// bytes. The rest is for the names and the other trailers.
+const (
+	maxMessageBytes        = 512
+	shortTrailerErrorBytes = 1_200 // a longer detail in trailers has a short message
+	shortMessageBytes      = 128
+	maxTrailerErrorBytes   = 2_450   // holds a lost lease with the longest names
+	maxBodyErrorBytes      = 3 << 20 // of all errors in one response
+	minErrorBytes          = 3_000   // holds each error that has no list, with the longest names
+)
+
+// fitError makes the texts of m valid UTF-8, and cuts it to limit bytes. It drops the last violations first.
+// If one alone is too large, it cuts the longest texts.
+func fitError(m *pb.Error, limit int) {
+	rewriteTexts(m.ProtoReflect(), Text)
+	m.Message = cutText(m.GetMessage(), maxMessageBytes)
+	if proto.Size(m) <= limit {
+		return
+	}
+	dropViolations(m, limit)
+	for longest := limit; proto.Size(m) > limit; longest = longest * 3 / 4 {
+		rewriteTexts(m.ProtoReflect(), func(text string) string { return cutText(text, longest) })
+	}
+}
+
+func dropViolations(m *pb.Error, limit int) {
+	switch details := m.GetDetails().(type) {
+	case *pb.Error_PayloadInvalid_:
+		keepFirst(m, &details.PayloadInvalid.Violations, limit)
+	case *pb.Error_Violations_:
+		dropEventViolations(m, &details.Violations.Violations, limit)
+	case *pb.Error_ScopesViolated_:
+		keepFirst(m, &details.ScopesViolated.Violations, limit)
+		scope := details.ScopesViolated.GetViolations()[0].GetScope()
+		for len(scope.GetEventTypes()) > 1 && proto.Size(m) > limit {
+			scope.EventTypes = scope.EventTypes[:len(scope.EventTypes)-1]
+		}
+	}
+}
+
+// dropEventViolations also keeps the first violation of a schema, because receipt.RefusesDelivery looks for one.
+func dropEventViolations(m *pb.Error, list *[]*pb.Error_EventViolation, limit int) {
+	all := *list
+	keepFirst(m, list, limit)
+	i := slices.IndexFunc(all, func(v *pb.Error_EventViolation) bool { return v.GetKind() == string(eventlog.SchemaViolation) })
+	if i >= len(*list) {
+		ofSchema := all[i]
+		keepFirst(m, list, limit-sizeInList(ofSchema))
+		*list = append(*list, ofSchema)
+	}
+}
+
+// keepFirst shortens a list in m until m has at most limit bytes, or the list has one item.
+func keepFirst[Item proto.Message](m *pb.Error, list *[]Item, limit int) {
+	excess := proto.Size(m) - limit
+	for excess > 0 && len(*list) > 1 {
+		last := len(*list) - 1
+		excess -= sizeInList((*list)[last])
+		*list = (*list)[:last]
+	}
+}
+
+// sizeInList counts the tag and the length of an item, too.
+func sizeInList(item proto.Message) int { return 1 + protowire.SizeBytes(proto.Size(item)) }
