@@ -1,7 +1,10 @@
 package broker
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"encoding/gob"
 	"errors"
 	"iter"
 	"slices"
@@ -68,4 +71,90 @@ func EnvelopeHeaders(headers iter.Seq2[string, string]) []ack.Header {
 	}
 	slices.SortStableFunc(all, func(a, b ack.Header) int { return strings.Compare(a.Name, b.Name) })
 	return all
+}
+
+// HeaderTexts yields the headers of an [ack.Envelope].
+func HeaderTexts(headers []ack.Header) iter.Seq2[string, string] {
+	return func(yield func(name, value string) bool) {
+		for _, h := range headers {
+			if !yield(h.Name, string(h.Value)) {
+				return
+			}
+		}
+	}
+}
+
+// ReadEnvelope returns what most sources decode of a dead letter: see [ack.ReplaySource]. subject is that of the message.
+func ReadEnvelope(e ack.Envelope, subject string) ack.Message {
+	m := ReadHeaders(HeaderTexts(e.Headers))
+	m.Payload = e.Body
+	m.Headers = e.Headers
+	m.Subject = subject
+	m.Kind = cmp.Or(m.Kind, subject)
+	m.OrderKey = ReadOrderKey(HeaderTexts(e.Headers))
+	return m
+}
+
+// The replay of a message without a key calls SourceOptions.Key again. That must see what it would see in a delivery,
+// or the message gets another key than its duplicates. An envelope has only headers of text, so the sources of RabbitMQ
+// and SQS add the client's own form of such a message.
+
+// headerOriginal is the last header of that envelope. Its value is in gob, and is stored format.
+const headerOriginal = "Countersign-Original"
+
+// AddOriginal returns the envelope with a message in the client's form. original needs no body.
+func AddOriginal(e ack.Envelope, original any) ack.Envelope {
+	var encoded bytes.Buffer
+	if gob.NewEncoder(&encoded).Encode(original) == nil { // otherwise the replay takes the headers of text
+		e.Headers = append(e.Headers, ack.Header{Name: headerOriginal, Value: encoded.Bytes()})
+	}
+	return e
+}
+
+// CutOriginal undoes [AddOriginal]. It reports whether the envelope had such a message.
+func CutOriginal[T any](e ack.Envelope) (rest ack.Envelope, original T, found bool) {
+	last := len(e.Headers) - 1
+	if !e.NeedsKey || last < 0 || e.Headers[last].Name != headerOriginal {
+		return e, original, false
+	}
+	err := gob.NewDecoder(bytes.NewReader(e.Headers[last].Value)).Decode(&original)
+	e.Headers = e.Headers[:last]
+	return e, original, err == nil
+}
+
+// A message that comes back from the dead letters must get the key that it had, in every consumer of its topic.
+//
+// Sources publish such letters only for the dead-letter policy of their queue. Older releases did so on every broker.
+//
+// A dead letter has the key of the consumer that rejected it in [HeaderID]. If that key came from SourceOptions.Key,
+// it has replaced the sender's id, so the letter also has that id in [HeaderSenderID]. When the letter returns:
+//
+//   - A source with a Key function follows [KeyOfLetter].
+//   - A source without one takes the sender's id, but only where the message was first published. Anywhere else it is
+//     a reader of dead letters, and needs the rejecting consumer's key. The sources of SQS, Pub/Sub and Watermill
+//     don't know where a letter came from, so they always take HeaderID.
+
+// HeaderSenderID is the id that the sender gave the message of a dead letter, if that id was not the message's key.
+const HeaderSenderID = "Countersign-Sender-Id"
+
+// ReadSenderID returns the value of [HeaderSenderID], or "".
+func ReadSenderID(headers iter.Seq2[string, string]) string {
+	var id string
+	for name, value := range headers {
+		readHeader(&id, HeaderSenderID, name, value)
+	}
+	return id
+}
+
+// KeyOfLetter returns the key that a source's Key function gives a dead letter. asSent is a copy of the letter with
+// the sender's id restored, and letterKey is the letter's [HeaderID].
+//
+// If the function finds letterKey in the copy, it is the one that made that key, and the letter keeps it. Otherwise
+// the function gets the unchanged letter. So an operator's new key wins, and so does a function that reads a dead
+// letter's own headers.
+func KeyOfLetter[M any](key func(M) string, letter, asSent M, letterKey string) string {
+	if letterKey != "" && key(asSent) == letterKey {
+		return letterKey
+	}
+	return key(letter)
 }

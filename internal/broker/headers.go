@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"iter"
+	"net/url"
 	"strconv"
 	"strings"
 
@@ -126,4 +127,86 @@ func Reason(reason string) string {
 		return "rejected"
 	}
 	return line
+}
+
+// NATS, like HTTP, trims the value of a header and replaces its line breaks. A kind or a key that would be changed is sent a second
+// time in one of these headers, escaped as in a URL. The plain header stays as it is, for consumers that don't know them.
+const (
+	HeaderEscapedKind = "Countersign-Kind-Escaped"
+	HeaderEscapedKey  = "Countersign-Key-Escaped" // the [OrderKey]
+)
+
+// EscapedHeaders returns [HeaderEscapedKind] and [HeaderEscapedKey] if a publication needs them.
+func EscapedHeaders(p relay.Publication) map[string]string {
+	headers := map[string]string{}
+	escapeIfNeeded(headers, HeaderEscapedKind, p.Effect.Kind)
+	escapeIfNeeded(headers, HeaderEscapedKey, OrderKey(p))
+	return headers
+}
+
+func escapeIfNeeded(headers map[string]string, name, value string) {
+	if strings.TrimSpace(value) != value || strings.ContainsAny(value, "\r\n") {
+		headers[name] = url.PathEscape(value)
+	}
+}
+
+// unescape returns "" for a malformed value, so that the plain header counts.
+func unescape(escaped string) string {
+	value, _ := url.PathUnescape(escaped)
+	return value
+}
+
+// ReadKind returns the kind with which a message was published, or "". Other senders can set [HeaderKind] to name one.
+func ReadKind(headers iter.Seq2[string, string]) string {
+	var kind, escaped string
+	for name, value := range headers {
+		readHeader(&kind, HeaderKind, name, value)
+		readHeader(&escaped, HeaderEscapedKind, name, value)
+	}
+	return cmp.Or(unescape(escaped), kind)
+}
+
+// KindAndKeyHeaders returns the headers from which a source reads the Kind and the OrderKey of m again. They are for a dead letter
+// that has no room for all headers.
+func KindAndKeyHeaders(m ack.Message) map[string]string {
+	headers := map[string]string{}
+	if m.Kind != "" {
+		headers[HeaderKind] = m.Kind
+	}
+	if m.OrderKey != "" {
+		headers[HeaderKey] = m.OrderKey
+	}
+	escapeIfNeeded(headers, HeaderEscapedKind, m.Kind)
+	escapeIfNeeded(headers, HeaderEscapedKey, m.OrderKey)
+	return headers
+}
+
+// headerPrefix begins the name of each header that the library defines.
+const headerPrefix = "Countersign-"
+
+// IsReserved reports whether a publisher drops a header that the user's Prepare function has set. own are the headers
+// that the publisher adds. Case is ignored, as it is by [ReadHeaders].
+//
+// Every name with the library's prefix is reserved, also if own lacks it. A function that forwards the headers of
+// another message could otherwise pass on that message's key, or its marks of a dead letter.
+//
+// The two trace headers are reserved only if own has a trace, and then both are: a tracestate is valid only with its
+// traceparent.
+func IsReserved(name string, own map[string]string) bool {
+	if strings.EqualFold(name, HeaderTraceparent) || strings.EqualFold(name, HeaderTracestate) {
+		return own[HeaderTraceparent] != ""
+	}
+	return len(name) >= len(headerPrefix) && strings.EqualFold(name[:len(headerPrefix)], headerPrefix)
+}
+
+// WithoutReserved returns the prepared headers for which [IsReserved] is false. The result is a new map and never nil,
+// because a Prepare function can give one map to many messages.
+func WithoutReserved[M ~map[string]V, V any](prepared M, own map[string]string) M {
+	kept := make(M, len(prepared)+len(own))
+	for name, value := range prepared {
+		if !IsReserved(name, own) {
+			kept[name] = value
+		}
+	}
+	return kept
 }

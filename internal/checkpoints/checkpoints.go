@@ -4,10 +4,14 @@ package checkpoints
 
 import (
 	"context"
+	"strings"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/feedheads"
+	"github.com/countersign/countersign/internal/reserved"
 )
 
 // MaxUnpagedBytes is the size of the entries above which the store splits a checkpoint over several rows.
@@ -94,4 +98,18 @@ type Port interface {
 
 	// ReadUnlistedOwners returns the owners whose latest commit has no number in the feed yet.
 	ReadUnlistedOwners(ctx context.Context) ([]string, error)
+}
+
+// ObserverPrefix begins the names of the observers of the feed that projections use.
+const ObserverPrefix = "projection/"
+
+// Feed returns the sequence that tells which owners have changed.
+func Feed() eventlog.Sequence {
+	owners := countersign.Namespace{EventStore: reserved.FeedStore, Name: "owners"}
+	return eventlog.Sequence{Namespace: owners, Name: eventlog.DefaultSequence}
+}
+
+// IsProjection reports whether an observer is that of a projection.
+func IsProjection(key eventlog.ObserverKey) bool {
+	return key.Sequence.Named() == Feed() && strings.HasPrefix(key.Name, ObserverPrefix)
 }

@@ -3,9 +3,11 @@ package flowstore
 import (
 	"cmp"
 	"context"
+	"fmt"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -119,4 +121,9 @@ func CancelOf(r occurrence.CancelFlow) Cancel {
 		Flow:         Ref{Scope: cmp.Or(r.Scope, countersign.DefaultScope()), Name: r.Flow, ID: r.FlowID},
 		Cancellation: Cancellation{Operator: r.Operator, Reason: r.Reason},
 	}
+}
+
+// WaitFor returns the wait for the end of a flow.
+func WaitFor(flow Ref) runner.Wait {
+	return runner.Wait{Pending: fmt.Sprintf("flow: %.80q with id %.120q has not ended while Wait was waiting", flow.Name, flow.ID)}
 }

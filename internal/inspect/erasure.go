@@ -1,7 +1,9 @@
 package inspect
 
 import (
+	"context"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -9,6 +11,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 )
@@ -102,4 +106,145 @@ func ScheduleOfTick(id string) (schedule string, ok bool) {
 	s := occurrence.Schedule{ID: rest[:last]}
 	at, err := time.Parse(time.RFC3339, rest[last+1:])
 	return s.ID, err == nil && s.Tick(at).IdempotencyID == id
+}
+
+// Labels has the operations for the erasure of a data subject. None of them writes to the audit log.
+type Labels interface {
+	// ListLabelled returns the records that carry the label's subject, or its tenant if it has no subject.
+	// It leaves out a gate's unfinished evidence without a reason. That keeps its label, also through EraseLabelled.
+	// For a creator's label, it leaves out the owners and schedules that have a subject, or a tenant, of their own.
+	ListLabelled(ctx context.Context, l datasubject.Label) ([]Labelled, error)
+
+	// EraseLabelled erases a record like the request for a single one, and then deletes its label. It reports whether the record had
+	// data. An outbox message must have been deleted before: see [Eraser]. The operator and the reason are for a job that it cancels.
+	//
+	// An owner must have been erased before. A schedule is removed if it still has the subject that it was listed for,
+	// and its recent ticks that have its payload and no subject get that subject.
+	EraseLabelled(ctx context.Context, r Labelled, operator, reason string) (hadData bool, err error)
+
+	// CountUnlabelled reads all answers, jobs, outbox messages and dead letters, and counts those that have data and no subject.
+	CountUnlabelled(ctx context.Context) (map[Unlabelled]int, error)
+}
+
+// A LabelledKind is a kind of record that can have a label. The values are stored.
+type LabelledKind string
+
+// The kinds, with the names in their keys.
+const (
+	LabelledJob      LabelledKind = "job"      // event store, namespace, number
+	LabelledAnswer   LabelledKind = "answer"   // handler, id
+	LabelledFailure  LabelledKind = "failure"  // handler, id
+	LabelledLetter   LabelledKind = "letter"   // key, nothing, letter
+	LabelledRefusal  LabelledKind = "refusal"  // key, nothing, delivery
+	LabelledEvidence LabelledKind = "evidence" // key; it has a label if it has a reason, or a gate has not finished it
+	LabelledMessage  LabelledKind = "outbox"   // owner, nothing, effect
+
+	// The program has said whose these are. A schedule also has a label if its id names a subject.
+	LabelledOwner    LabelledKind = "owner"    // id, nothing, "subject" or "tenant"
+	LabelledSchedule LabelledKind = "schedule" // event store, namespace, id
+
+	// These labels say whose work has created the record: see [datasubject.Label.AsCreator].
+	CreatedOwner    LabelledKind = "new-owner"    // id
+	CreatedSchedule LabelledKind = "new-schedule" // event store, namespace, id
+)
+
+// IsKnown is false for a kind that a later release has added.
+func (k LabelledKind) IsKnown() bool {
+	return slices.Contains([]LabelledKind{
+		LabelledJob, LabelledAnswer, LabelledFailure, LabelledLetter, LabelledRefusal, LabelledEvidence, LabelledMessage,
+		LabelledOwner, LabelledSchedule, CreatedOwner, CreatedSchedule,
+	}, k)
+}
+
+// A LabelledKey names one record. An id can be used again after retention, so the key also has the record's time.
+type LabelledKey struct {
+	Kind      LabelledKind
+	A, B, C   string
+	CreatedAt int64 // Unix time in µs; 0 if the names never come again
+}
+
+// Labelled is a label with what it leads to.
+type Labelled struct {
+	LabelledKey
+	Subject string              // the hash in the label
+	Record  countersign.Subject // empty if the record is gone
+	Job     LinkedJob           // zero for other kinds
+	Message SentMessage         // likewise
+
+	Position     uint64 // of an owner
+	UnsentEffect string // the id of an effect that keeps an owner from being erased; only in the list of a subject
+}
+
+// Unlabelled names a group of records without a subject.
+type Unlabelled struct {
+	Kind LabelledKind
+	Name string // of the handler, or of the kind of job or message
+}
+
+// A LinkedJob has what leads to a job, and whether it can still run.
+type LinkedJob struct {
+	Scope                         countersign.Scope
+	Number                        uint64
+	Trigger, IdempotencyID        string
+	UniqueKey, OrderKey, LimitKey string
+	Cause                         countersign.Subject
+
+	HasEnded   bool
+	LeaseUntil time.Time // also of a job that was cancelled while it ran, until its worker gives it back
+}
+
+// ID computes the job's id.
+func (j LinkedJob) ID() string { return occurrence.ID(j.Scope, j.Trigger, j.IdempotencyID) }
+
+// A JobRef names a job within its queue.
+type JobRef struct {
+	ID     string
+	Number uint64
+}
+
+// An EffectRef names an outbox message.
+type EffectRef struct{ Owner, ID string }
+
+// An Eraser has the writes of erasures that concern many records. Each takes as many transactions as it needs, handles its records in
+// their order, skips those that are gone, and can be repeated after an error. Only EraseLimitKeys writes to the audit log.
+type Eraser interface {
+	// StopJobs cancels unfinished jobs. Flows undo nothing, and nothing is compensated. The jobs keep their causes and keys.
+	StopJobs(ctx context.Context, scope countersign.Scope, jobs []JobRef, operator, reason string) error
+
+	// DeleteJobs deletes jobs with their ids, steps and calls. It skips those that can still run.
+	DeleteJobs(ctx context.Context, scope countersign.Scope, jobs []JobRef) error
+
+	// RejectEffects gives pending outbox messages a rejection as their receipt, so that no relay gets them. It leaves those that a
+	// relay holds under its lease, and returns them.
+	RejectEffects(ctx context.Context, effects []EffectRef) (leased []EffectRef, err error)
+
+	// DeleteEffects deletes outbox messages with their receipts and errors. It stops at the first one that is pending.
+	DeleteEffects(ctx context.Context, effects []EffectRef) error
+
+	// EraseLimitKeys deletes the rows that named limits have for some keys, with their own values. A row stays while it is in use.
+	EraseLimitKeys(ctx context.Context, req EraseLimitKeys) error
+}
+
+// EraseLimitKeys is the request of [Eraser.EraseLimitKeys].
+type EraseLimitKeys struct {
+	Keys []LimitKey
+
+	// IsErased reports whether the caller is about to erase a schedule or a finished job, which then is no use of its key. It can be nil.
+	IsErased func(countersign.Subject) bool
+
+	// KeepsValues spares a key that is paused or has values of its own, unless it IsName.
+	KeepsValues bool
+
+	// Act has the operator and the reason for the audit log. Without an operator, nothing is recorded.
+	Act audit.Act
+}
+
+// A LimitKey is a key of all named limits in an event store.
+type LimitKey struct {
+	EventStore string // empty for all
+	Key        string
+
+	// IsName says that the key is the erased id or tenant itself, so that only schedules and unfinished jobs keep its rows. Any other
+	// key can be shared, and is also kept by a finished job, and by a tenant of that name.
+	IsName bool
 }

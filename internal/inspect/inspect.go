@@ -107,3 +107,74 @@ const AbandonedNote = "Its lease has ended, so its worker is probably gone. It g
 
 // WithoutCaller returns the id that package idempotency gives to a request that has a key and no caller.
 func WithoutCaller(key string) string { return `"" ` + key }
+
+// FindSent is the request of [Reader.FindSent].
+type FindSent struct {
+	Cause countersign.Subject
+	Limit int // of the effects that are returned
+
+	// IsThorough raises the number of rows that are looked at. Only that of the reader's first request counts.
+	IsThorough bool
+
+	// If the outbox has more rows than were looked at, these say where else to look: among the effects of one owner, and among those
+	// of the owners that were created at some times. Whatever is found there must have the cause, too.
+	Owner string
+	Times []time.Time
+}
+
+// Sent is the result of [Reader.FindSent].
+type Sent struct {
+	// Effects has the parked ones first, then the pending ones, then those that were not applied, and then the rest. Each group is in
+	// the order of the commits.
+	Effects []SentEffect
+	HasMore bool // than the limit
+	Work    int  // how many rows it has read
+
+	// These say which effects were not all looked at.
+	MissesPending, MissesPublished bool
+
+	// LastUnknown is the latest commit of an effect that was looked at and has no origin. It is zero if all have one.
+	LastUnknown time.Time
+}
+
+// A SentEffect is an effect that was found by its cause.
+type SentEffect struct {
+	Owner, ID, Kind, Tenant string
+	IsApplied               bool
+}
+
+// Subject returns the effect's subject.
+func (e SentEffect) Subject() countersign.Subject {
+	return countersign.NewSubject(countersign.EffectSubject, e.Owner, e.ID)
+}
+
+// A TokenKind says what a token can be, by its form.
+type TokenKind int
+
+// The kinds of tokens.
+const (
+	OtherToken    TokenKind = iota // evidence, or the id of an outbox message
+	GlobalID                       // of a job
+	ProviderKey                    // of a step, a call or a delivery
+	PublicationID                  // of an effect
+)
+
+// FindToken is the request of the searches by a token, such as [Reader.FindJobByToken].
+type FindToken struct {
+	Token   string
+	Kind    TokenKind
+	Results bool // the result of a call, which is a payload, counts as its evidence
+
+	// How many records of each state are looked at.
+	Unfinished, Finished int
+}
+
+// Usage says which features a store uses. Finished records count too.
+type Usage struct {
+	Jobs       bool
+	Schedules  bool
+	Effects    bool
+	Deliveries bool // also refusals, dead letters and failing messages
+	Observers  bool // also projections
+	Owners     bool // other than those of the outbox
+}

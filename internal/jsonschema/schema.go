@@ -2,6 +2,8 @@ package jsonschema
 
 import (
 	"bytes"
+	"fmt"
+	"math"
 	"net/url"
 
 	"github.com/countersign/countersign/internal/jsonvalue"
@@ -124,3 +126,163 @@ func Equal(a, b []byte) bool {
 	b = WithoutMark(Original(b))
 	return bytes.Equal(a, b) || bytes.Equal(jsonvalue.Identity(nil, a, false), jsonvalue.Identity(nil, b, false))
 }
+
+// A Compiler compiles the schemas of one registration. They share its limits of memory and time,
+// so many small schemas cost no more than a large one. It is not safe for concurrent use.
+type Compiler struct {
+	memory   int64               // the bytes that may still be allocated, by the estimates below
+	work     int64               // what checkVisits may still do, in its units
+	patterns map[string]*pattern // by source: schemas often repeat them
+	listed   int                 // the results of Source.Unchecked so far
+}
+
+// What a Compiler may spend for each MiB of schemas. Less than a MiB counts as one.
+const (
+	memoryPerMiB = 100 << 20
+	workPerMiB   = 2 * maxVisitWork
+)
+
+// Estimates from above of allocated bytes. Counting real allocations would make a verdict depend
+// on the machine. TestCostOfSchemas in internal/testing/cost checks them against the runtime's count.
+const (
+	valueMemory      = 160 // a JSON value in trees, and in the map of an enum or of properties
+	schemaMemory     = 800 // a node, and what the parser notes about it
+	urlMemory        = 600 // resolving an id or a reference
+	urlByteMemory    = 40  // and each byte of it
+	baseByteMemory   = 20  // and of its base
+	stateMemory      = 200 // a multiset that checkVisits remembers, without its key
+	dependencyMemory = 128 // a copy of a dependency
+)
+
+// NewCompiler returns a compiler for schemas that have so many bytes together.
+func NewCompiler(size int) *Compiler {
+	const mib = 1 << 20
+	counted := int64(max(size, mib))
+	return &Compiler{memory: counted * (memoryPerMiB / mib), work: counted * (workPerMiB / mib)}
+}
+
+// Compile is like the function [Compile], within what earlier schemas have left of the limits.
+func (c *Compiler) Compile(schema []byte) (*Source, error) {
+	p, err := c.compile(WithoutMark(schema), (*parser).checkMetaschema, (*parser).bindDynamic, (*parser).checkInPlace,
+		(*parser).findDiscriminators, (*parser).checkVisits, (*parser).checkEnvelope)
+	if err != nil {
+		return nil, err
+	}
+	return &Source{p}, nil
+}
+
+// spend counts memory. It returns a [*SchemaError] if the limit is exceeded, now or since an earlier call.
+func (c *Compiler) spend(bytes int64) error {
+	c.memory -= bytes
+	if c.memory < 0 {
+		return &SchemaError{Reason: "the schemas of this registration need too much memory: register fewer at once, or simplify them"}
+	}
+	return nil
+}
+
+// A Loader compiles stored schemas. It has none of a [Compiler]'s limits, because a schema that any
+// release has registered must keep working. The zero value is ready to use. It is not safe for
+// concurrent use.
+type Loader struct{ compiler Compiler }
+
+// Load compiles a stored schema. The error is a [*SchemaError], and means that the text is damaged.
+func (l *Loader) Load(schema []byte) (*Schema, error) {
+	l.compiler.memory = math.MaxInt64
+	p, err := l.compiler.compile(WithoutMark(Original(schema)), (*parser).checkMetaschema, (*parser).bindDynamic, (*parser).checkInPlace,
+		(*parser).findDiscriminators)
+	if err != nil {
+		return nil, err
+	}
+	return p.result(), nil
+}
+
+// The releases 8df8771 and 1d212f7b store some schemas in an envelope, with a translation to draft 7 that nobody reads any more:
+//
+//	{"x-countersign-original":<the text>,"allOf":[<the translation>],"definitions":{…}}
+//
+// This is stored format.
+const envelopeStart = `{"x-countersign-original":`
+
+// checkEnvelope refuses a text that would be mistaken for an envelope.
+func (p *parser) checkEnvelope() error {
+	if bytes.HasPrefix(p.tree.Doc, []byte(envelopeStart)) {
+		return p.errorAt(1, "the keyword is reserved")
+	}
+	return nil
+}
+
+// WithoutMark returns a schema without the byte order mark that an editor has saved before it. The mark is not stored.
+func WithoutMark(schema []byte) []byte {
+	return bytes.TrimPrefix(schema, []byte(jsonvalue.ByteOrderMark))
+}
+
+// Text returns the text to store. It shares no memory with the one that was compiled.
+func (s *Source) Text() []byte { return s.parser.tree.Doc }
+
+// Original returns the text that was registered, byte for byte, as a part of the stored one. Any
+// other text is returned as it is.
+func Original(stored []byte) []byte {
+	if !bytes.HasPrefix(stored, []byte(envelopeStart)) {
+		return stored
+	}
+	var tree jsonvalue.Tree
+	if tree.Parse(stored, jsonvalue.Limits{Depth: MaxDepth, Values: MaxSchemaValues}) != nil {
+		return stored
+	}
+	end := len(stored) - len(bytes.TrimLeft(stored[tree.Nodes[1].End:], " \t\r\n"))
+	return stored[len(envelopeStart):end:end]
+}
+
+// SchemaError says that a text is not a valid schema, or that its evaluation could take
+// too long. It unwraps to the cause, if there is one: a [*jsonvalue.SyntaxError],
+// [*jsonvalue.DepthError], [*jsonvalue.ValuesError], a [*NumberError] or a
+// [*PanicError].
+type SchemaError struct {
+	Pointer string // the JSON pointer of the error, if it is known
+	Reason  string
+	Err     error
+}
+
+func (e *SchemaError) Error() string {
+	text := "jsonschema: " + e.Reason
+	if e.Pointer != "" {
+		text = fmt.Sprintf("jsonschema: at %.500s: %s", e.Pointer, e.Reason)
+	}
+	if e.Err != nil {
+		text += ": " + e.Err.Error()
+	}
+	return text
+}
+
+// Unwrap returns the cause.
+func (e *SchemaError) Unwrap() error { return e.Err }
+
+// NumberError says that a number is longer than [MaxNumberLength], or has an
+// exponent beyond [MaxExponent].
+type NumberError struct {
+	Pointer string // the JSON pointer of the number
+	Offset  int    // of the number in the text
+}
+
+func (e *NumberError) Error() string {
+	return fmt.Sprintf("jsonschema: offset %d: the number at %.500q is longer than %d bytes or has an exponent beyond %d",
+		e.Offset, e.Pointer, MaxNumberLength, MaxExponent)
+}
+
+// WorkError says that the evaluation of a document was stopped after [MaxSteps].
+type WorkError struct {
+	InBatch bool // it was stopped sooner, because the reserve of its [Batch] is used up
+}
+
+func (e *WorkError) Error() string {
+	if e.InBatch {
+		return "jsonschema: the documents of this batch take too many steps to evaluate: send fewer at once"
+	}
+	return fmt.Sprintf("jsonschema: the document takes more than %d steps to evaluate", MaxSteps)
+}
+
+// PanicError says that the evaluation of a schema or a document panicked. The error
+// text doesn't include Value, because that may contain a part of the document.
+type PanicError struct{ Value any }
+
+func (e *PanicError) Error() string { return "jsonschema: panic" }

@@ -1,6 +1,9 @@
 package jsonschema
 
-import "slices"
+import (
+	"encoding/binary"
+	"slices"
+)
 
 // maxVisitWork limits the work of checkVisits itself. One unit takes a few nanoseconds.
 const maxVisitWork = 200_000_000
@@ -245,4 +248,108 @@ func (s *visitSearch) element(index int) error {
 		s.next.add(n.contains, times)
 	}
 	return s.enqueue()
+}
+
+// A multiset says how often each node is evaluated for one value of a document. It is made for
+// reuse: checkVisits can go through millions of them.
+type multiset struct {
+	times []int32 // by node
+	nodes []int32 // those whose times are not 0
+}
+
+// A visit is an entry of a multiset.
+type visit struct{ node, times int32 }
+
+func newMultiset(nodes int) multiset { return multiset{times: make([]int32, nodes)} }
+
+// add counts a node, unless it is none. times must be positive.
+func (m *multiset) add(node, times int32) {
+	if node == none {
+		return
+	}
+	if m.times[node] == 0 {
+		m.nodes = append(m.nodes, node)
+	}
+	m.times[node] += times
+}
+
+func (m *multiset) reset() {
+	for _, n := range m.nodes {
+		m.times[n] = 0
+	}
+	m.nodes = m.nodes[:0]
+}
+
+// appendKey appends an encoding that is the same for equal multisets.
+func (m *multiset) appendKey(key []byte) []byte {
+	slices.Sort(m.nodes)
+	for _, n := range m.nodes {
+		key = binary.BigEndian.AppendUint32(key, uint32(n))
+		key = binary.BigEndian.AppendUint32(key, uint32(m.times[n]))
+	}
+	return key
+}
+
+// appendVisits appends the entries of the multiset that has a key.
+func appendVisits(all []visit, key string) []visit {
+	for ; key != ""; key = key[8:] {
+		entry := []byte(key[:8])
+		all = append(all, visit{int32(binary.BigEndian.Uint32(entry)), int32(binary.BigEndian.Uint32(entry[4:]))})
+	}
+	return all
+}
+
+// checkInPlace refuses two kinds of schemas: those that refer back to themselves for
+// the same value, whose evaluation would never end, and those that nest too many
+// schemas for the same value.
+func (p *parser) checkInPlace() error {
+	const (
+		unseen = iota
+		open
+		done
+	)
+	state := make([]uint8, len(p.nodes))
+	height := make([]int, len(p.nodes))
+	type frame struct {
+		node int32
+		next []int32
+	}
+	for root := range p.nodes {
+		if state[root] != unseen {
+			continue
+		}
+		stack := []frame{{int32(root), p.inPlace(int32(root))}}
+		state[root] = open
+		for len(stack) > 0 {
+			top := &stack[len(stack)-1]
+			if len(top.next) > 0 {
+				s := top.next[0]
+				top.next = top.next[1:]
+				switch state[s] {
+				case open:
+					return p.errorAt(p.nodes[s].place, "the schema refers to itself without a step into the document")
+				case unseen:
+					state[s] = open
+					stack = append(stack, frame{s, p.inPlace(s)})
+				}
+				continue
+			}
+			n := top.node
+			stack = stack[:len(stack)-1]
+			state[n] = done
+			for _, s := range p.inPlace(n) {
+				height[n] = max(height[n], height[s]+1)
+			}
+			if height[n] > MaxInPlaceDepth {
+				return p.errorAt(p.nodes[n].place, "too many schemas in each other at the same place of the document")
+			}
+		}
+	}
+	return nil
+}
+
+func (p *parser) inPlace(n int32) []int32 {
+	var all []int32
+	p.nodes[n].inPlace(func(s int32) { all = append(all, s) })
+	return all
 }

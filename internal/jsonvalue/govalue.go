@@ -52,3 +52,108 @@ func checkFields(t reflect.Type) error {
 	}
 	return nil
 }
+
+// Unmarshal decodes as [json.Unmarshal] does, except that a value of type any gets a [json.Number] for an integer
+// whose digits a float64 would change. All other numbers in such values are float64, also in the same document. into
+// points to a zero value.
+func Unmarshal(doc []byte, into any) error {
+	if isFlat(reflect.TypeOf(into)) || !hasWideInteger(doc) {
+		return json.Unmarshal(doc, into)
+	}
+	decoder := json.NewDecoder(bytes.NewReader(doc))
+	decoder.UseNumber()
+	if err := decoder.Decode(into); err != nil {
+		return err
+	}
+	restoreFloats(reflect.ValueOf(into))
+	return nil
+}
+
+// isFlat reports whether t points to a struct of numbers, strings and booleans, as most payloads are.
+func isFlat(t reflect.Type) bool {
+	if t == nil || t.Kind() != reflect.Pointer || t.Elem().Kind() != reflect.Struct {
+		return false
+	}
+	for field := range t.Elem().Fields() {
+		if !isScalar(field.Type.Kind()) {
+			return false
+		}
+	}
+	return true
+}
+
+func isScalar(kind reflect.Kind) bool { return kind <= reflect.Complex128 || kind == reflect.String }
+
+// restoreFloats applies [withFloats] to each interface that package json has filled inside v.
+func restoreFloats(v reflect.Value) {
+	if !v.IsValid() || !mayHoldInterface(v.Type()) {
+		return
+	}
+	switch v.Kind() {
+	case reflect.Interface:
+		if !v.IsNil() && v.CanSet() {
+			v.Set(reflect.ValueOf(withFloats(v.Interface())))
+		}
+	case reflect.Pointer:
+		restoreFloats(v.Elem())
+	case reflect.Struct:
+		for field, value := range v.Fields() {
+			if field.IsExported() || field.Anonymous {
+				restoreFloats(value)
+			}
+		}
+	case reflect.Slice, reflect.Array:
+		for i := range v.Len() {
+			restoreFloats(v.Index(i))
+		}
+	case reflect.Map:
+		element := reflect.New(v.Type().Elem()).Elem() // the elements of a map can't be changed in place
+		for key, value := range v.Seq2() {
+			element.Set(value)
+			restoreFloats(element)
+			v.SetMapIndex(key, element)
+		}
+	}
+}
+
+// mayHoldInterface reports whether package json may have filled an interface inside a value of type t. It has not
+// if t decodes itself. Such a type has chosen its own numbers, and its values can have cycles.
+func mayHoldInterface(t reflect.Type) bool {
+	switch t.Kind() {
+	case reflect.Interface, reflect.Struct:
+	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
+		if isScalar(t.Elem().Kind()) {
+			return false
+		}
+	default:
+		return false
+	}
+	switch reflect.Zero(reflect.PointerTo(t)).Interface().(type) {
+	case json.Unmarshaler, encoding.TextUnmarshaler:
+		return false
+	}
+	return true
+}
+
+// withFloats turns each json.Number of an untyped value into a float64, unless it is a wide integer or overflows. It
+// changes maps and slices in place.
+func withFloats(value any) any {
+	switch v := value.(type) {
+	case json.Number:
+		if isWideInteger([]byte(v)) {
+			return v
+		}
+		if float, err := v.Float64(); err == nil {
+			return float
+		}
+	case []any:
+		for i, element := range v {
+			v[i] = withFloats(element)
+		}
+	case map[string]any:
+		for key, element := range v {
+			v[key] = withFloats(element)
+		}
+	}
+	return value
+}

@@ -4,10 +4,14 @@ package registry
 import (
 	"cmp"
 	"context"
+	"os"
+	"path/filepath"
+	"runtime/debug"
 	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/buildinfo"
 )
 
 // Processes keeps the row by which operators see this process. It is safe for concurrent use.
@@ -107,4 +111,27 @@ func compareBools(a, b bool) int {
 		return 1
 	}
 	return -1
+}
+
+// An Origin says which program runs where. Empty fields are unknown.
+type Origin struct {
+	Program string // the same in all replicas
+	Host    string
+	PID     int
+	Version string // of the program
+	Library string // the version of this module
+}
+
+// OwnOrigin returns what the operating system and the build say about this process.
+func OwnOrigin() Origin {
+	o := Origin{PID: os.Getpid()}
+	o.Host, _ = os.Hostname() // it stays unknown after an error
+	if len(os.Args) > 0 {
+		o.Program = filepath.Base(os.Args[0])
+	}
+	if info, ok := debug.ReadBuildInfo(); ok {
+		o.Version = buildinfo.Program(info)
+		o.Library, _ = buildinfo.Library(info)
+	}
+	return o
 }

@@ -28,3 +28,16 @@ func KeyOf(owner string) string {
 	}
 	return strings.TrimPrefix(owner, keyPrefix)
 }
+
+// FeedStore is the event store that has the feed of owners. Its namespace is no tenant's.
+const FeedStore = "countersign:feeds"
+
+// Application stands in the place of an operator's name if the user's own code has cancelled a job.
+const Application = "countersign:application"
+
+// InheritedPause ends the operator's name in a pause that a tenant has got from the pause of a job kind for all
+// tenants.
+const InheritedPause = " (for all tenants)"
+
+// IsInheritedPause reports whether a pause with this operator lasts only as long as the kind's pause for all tenants.
+func IsInheritedPause(operator string) bool { return strings.HasSuffix(operator, InheritedPause) }

@@ -1,11 +1,15 @@
 package telemetry
 
 import (
+	"cmp"
+	"context"
 	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/meta"
+	"github.com/countersign/countersign/internal/valid"
 )
 
 // Headers are the headers of W3C Trace Context. Each is well-formed or empty, and there is no State without a Parent.
@@ -116,4 +120,59 @@ func fitState(entries []string, limit int) string {
 		state = strings.Join(entries, ",")
 	}
 	return state
+}
+
+// ContinueTrace returns the trace to store with the jobs of a remote caller, and a context in which the store's next
+// operation continues it. stored is the text of the caller's own [countersign.Telemetry], and goes before the headers.
+// Malformed arguments are ignored.
+func ContinueTrace(ctx context.Context, stored, traceparent, tracestate string) (_ context.Context, trace string) {
+	if valid.Text("trace", stored, countersign.MaxTraceBytes) != nil {
+		stored = ""
+	}
+	headers := cmp.Or(Parse(traceparent, tracestate), Stored(stored))
+	stored = cmp.Or(stored, headers.Pack())
+	if stored == "" {
+		return ctx, ""
+	}
+	return WithRemote(ctx, headers.Parent, headers.State), stored
+}
+
+// TraceHeaders returns the headers of W3C Trace Context for a job's stored trace. They are empty if that has another
+// format.
+func TraceHeaders(stored string) (traceparent, tracestate string) {
+	headers := Stored(stored)
+	return headers.Parent, headers.State
+}
+
+// metaSeparator stands between the trace and the metadata in the column trace. It is stored format.
+const metaSeparator = "\x1e"
+
+// JoinMeta returns the text for the column trace of a job or an effect. If both don't fit, the tracestate gives way to
+// the metadata. A trace of another format is left out then.
+func JoinMeta(trace string, values meta.Values) string {
+	if values.IsZero() {
+		if read, _ := SplitMeta(trace); read == trace { // otherwise its end would count as metadata
+			return trace
+		}
+	}
+	suffix := metaSeparator + meta.Stored(values)
+	if room := countersign.MaxTraceBytes - len(suffix); len(trace) > room {
+		headers, _ := unpack(trace)
+		headers.State = fitState(parseState(headers.State), max(room-parentBytes-len("-"), 0))
+		trace = headers.Pack()
+	}
+	return trace + suffix
+}
+
+// SplitMeta is the inverse of [JoinMeta].
+func SplitMeta(column string) (trace string, values meta.Values) {
+	at := strings.LastIndex(column, metaSeparator)
+	if at < 0 {
+		return column, meta.Values{}
+	}
+	values, ok := meta.ParseStored(column[at+len(metaSeparator):])
+	if !ok {
+		return column, meta.Values{}
+	}
+	return column[:at], values
 }

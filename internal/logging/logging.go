@@ -1,12 +1,64 @@
+// Package logging stands between the runners and the user's logger. [Redacted] keeps the tokens in URLs out of all
+// lines, and a [Context] gives the lines about a failure the context that the user's function had.
 package logging
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"log/slog"
 	"sync"
 
+	"github.com/countersign/countersign/internal/errtext"
 	"github.com/countersign/countersign/internal/meta"
 )
+
+// Redacted returns a logger that writes to log, or to [slog.Default] if log is nil. It applies
+// [errtext.WithoutURLSecrets] to the values of the keys "error" and "reason". An error without such a URL stays an
+// error, because handlers that report to an error tracker look at its type.
+func Redacted(log *slog.Logger) *slog.Logger {
+	log = cmp.Or(log, slog.Default())
+	if _, isRedacted := log.Handler().(redacting); isRedacted {
+		return log
+	}
+	return slog.New(redacting{log.Handler()})
+}
+
+// redacting is the handler of [Redacted].
+type redacting struct{ slog.Handler }
+
+func (h redacting) Handle(ctx context.Context, r slog.Record) error {
+	safe := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
+	r.Attrs(func(a slog.Attr) bool {
+		safe.AddAttrs(redact(a))
+		return true
+	})
+	return h.Handler.Handle(ctx, safe)
+}
+
+func (h redacting) WithAttrs(attrs []slog.Attr) slog.Handler {
+	for i, a := range attrs { // a handler owns the slice
+		attrs[i] = redact(a)
+	}
+	return redacting{h.Handler.WithAttrs(attrs)}
+}
+
+func (h redacting) WithGroup(name string) slog.Handler { return redacting{h.Handler.WithGroup(name)} }
+
+func redact(a slog.Attr) slog.Attr {
+	if a.Key != "error" && a.Key != "reason" {
+		return a
+	}
+	switch value := a.Value.Any().(type) {
+	case string:
+		return slog.String(a.Key, errtext.WithoutRequestURLs(value))
+	case error:
+		if text := errtext.WithoutURLSecrets(value); text != fmt.Sprint(value) {
+			return slog.String(a.Key, text)
+		}
+	}
+	return a
+}
 
 // A Context remembers the context that a user's function was called with. A runner logs a failure after that function
 // has returned, and the user's [slog.Handler] still needs the context for the trace or the request id.

@@ -1,0 +1,67 @@
+// Package untyped lets code without type parameters work with the values and the transactions of a user's types.
+//
+// Go compiles a generic function again for each struct type that it is used with, in the user's package, and after each edit of that
+// package. It does the same for all methods of a generic type, even for those that nobody calls. So the generic API of packages
+// occurrence, flow, durable and once is only a shell. It converts its arguments, and calls code that is compiled once, with the library.
+//
+// # Conventions
+//
+//   - A value of the user's type T is passed as an any that holds a *T. The pointer keeps T known if that is an interface, and lets
+//     package json find the methods with a pointer receiver.
+//   - Without a value, T is passed as a [reflect.Type].
+//   - A user's function is wrapped in a function literal that takes and returns such pointers. A nil function stays nil, so that the
+//     untyped code can refuse it.
+//   - A shell has no other logic, and calls no other generic function with T, because Go would compile that one again too.
+//   - The directive go:noinline marks a shell or its callee where that saves code. Go makes up to three wrappers of each generic method,
+//     and would copy a small body into each of them, with its function literals.
+//
+// TestShellsStayThin in internal/testing/repo limits the machine code that each further type costs a user.
+package untyped
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+)
+
+// New returns a pointer to a new zero value of a type.
+func New(t reflect.Type) any { return reflect.New(t).Interface() }
+
+// TypeOf returns the type that a pointer points to. The pointer can be a nil *T.
+func TypeOf(pointer any) reflect.Type { return reflect.TypeOf(pointer).Elem() }
+
+// Clear sets the value behind a pointer to zero, such as after a decoder has filled a part of it.
+func Clear(pointer any) { reflect.ValueOf(pointer).Elem().SetZero() }
+
+// Copy sets the value behind one pointer to that behind another one of the same type.
+func Copy(to, from any) { reflect.ValueOf(to).Elem().Set(reflect.ValueOf(from).Elem()) }
+
+// TypeName returns what the verb %T prints for the value behind a pointer.
+func TypeName(pointer any) string {
+	return fmt.Sprintf("%T", reflect.ValueOf(pointer).Elem().Interface())
+}
+
+// A Database is a once.Database. This package can't import that, because package once imports it.
+type Database[Tx any] interface {
+	InTx(ctx context.Context, body func(ctx context.Context, tx Tx) error) error
+}
+
+// Widen returns a database whose transactions have the interface type Wide, which Tx must implement. It returns nil for nil.
+//
+// The result has no other method of db, so look for telemetry and other optional interfaces in db itself.
+func Widen[Wide, Tx any](db Database[Tx]) Database[Wide] {
+	if db == nil {
+		return nil
+	}
+	return &widened[Wide, Tx]{db}
+}
+
+type widened[Wide, Tx any] struct{ db Database[Tx] }
+
+// InTx implements [Database].
+func (w *widened[Wide, Tx]) InTx(ctx context.Context, body func(ctx context.Context, tx Wide) error) error {
+	return w.db.InTx(ctx, func(ctx context.Context, tx Tx) error {
+		wide, _ := any(tx).(Wide) // a nil interface stays nil
+		return body(ctx, wide)
+	})
+}
