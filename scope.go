@@ -1,6 +1,61 @@
 package countersign
 
-import "github.com/countersign/countersign/internal/datasubject"
+import (
+	"context"
+
+	"github.com/countersign/countersign/internal/datasubject"
+)
+
+// A Namespace is a part of an event store, for example that of one tenant. Event
+// sequences, receipts and observers belong to a namespace. Event types and constraints
+// belong to the event store and apply to all its namespaces.
+//
+// The first write creates both. Both names are required.
+type Namespace struct {
+	EventStore string
+	Name       string
+}
+
+// Check returns the first error that [CheckIdentity] finds in the two names.
+func (n Namespace) Check() error {
+	if err := CheckIdentity("event store", n.EventStore); err != nil {
+		return err
+	}
+	return CheckIdentity("namespace", n.Name)
+}
+
+// WithTenant returns a context for a request of one tenant. Call it once, for example in your HTTP middleware. The
+// context acts like that of a job in the tenant's queue:
+//
+//   - Job kinds, flows and machines with the option PerTenant use this tenant.
+//   - Outbox messages and effects belong to the tenant, unless they name another one.
+//   - Other job kinds keep their queue, but ops.EraseTenant erases the jobs that the request has recorded there.
+//     One with a unique key can stay, because others may share it.
+//
+// It replaces the tenant of ctx, and keeps its data subject. Pass the zero Namespace for work that serves all tenants.
+// It changes no id and no data subject, so put the tenant into those that are global, as in "acme/customer-7".
+func WithTenant(ctx context.Context, tenant Namespace) context.Context {
+	return datasubject.WithTenant(ctx, tenant.EventStore, tenant.Name)
+}
+
+// TenantOf returns the tenant of [WithTenant], or the namespace of the job, flow or event that ctx handles. The error
+// is a [*MalformedError] if there is none, and that of [Namespace.Check] if its names are invalid.
+//
+// The namespace "default" is no tenant. A job in a shared queue, a publisher and a projection have none either, even if
+// a tenant's request has caused their work: they call WithTenant again.
+func TenantOf(ctx context.Context) (Namespace, error) {
+	var tenant Namespace
+	if ctx != nil {
+		tenant.EventStore, tenant.Name = datasubject.TenantOf(ctx)
+	}
+	if !datasubject.IsTenant(tenant.Name) {
+		return Namespace{}, &MalformedError{Field: "context", Reason: "has no tenant: call countersign.WithTenant"}
+	}
+	if err := tenant.Check(); err != nil {
+		return Namespace{}, err
+	}
+	return tenant, nil
+}
 
 // A Scope names a queue of work: that of a namespace, or the one that an application shares
 // across all namespaces of an event store. Make it with [Application] or [Namespace.Scope].

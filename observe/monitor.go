@@ -3,6 +3,7 @@ package observe
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -11,11 +12,14 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/internal/operating/storage"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/registry"
+	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store"
 )
 
 // DefaultInterval is the default of [Options].Interval.
@@ -173,5 +177,114 @@ func readStatus(s Store) (Status, error) {
 // noAnswer is the error until the first read has ended.
 type noAnswer struct{}
 
-func (noAnswer) Error() string        { return "observe: the store has not answered yet" }
+func (noAnswer) Error() string { return "observe: the store has not answered yet" }
+
 func (noAnswer) Is(target error) bool { return target == countersign.ErrRetryable }
+
+// NamedLimits returns what [ops.ReadNamedLimits] does, without the Keys. It works like [Monitor.Status], and reads the store only if
+// somebody calls it. It finds no limits unless the store is a [store.Backend], or embeds one. Don't change the result: others get the
+// same one.
+func (m *Monitor) NamedLimits(ctx context.Context) ([]ops.NamedLimit, error) {
+	if err := m.check(ctx); err != nil {
+		return nil, err
+	}
+	return m.limits.get(ctx)
+}
+
+func readNamedLimits(s Store) ([]ops.NamedLimit, error) {
+	db, isBackend := s.(store.Backend)
+	if !isBackend {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), answerTimeout)
+	defer cancel()
+	all, err := ops.ReadNamedLimits(ctx, db, "")
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil, nil
+	}
+	for i := range all {
+		all[i].Keys = nil // they can be personal data, and s can be a wrapper that hides some tenants
+	}
+	return all, err
+}
+
+// storageIntervals is how many of the monitor's intervals pass between two reads of the storage, which changes slowly.
+const storageIntervals = 4
+
+// Storage returns what [ops.ReadStorage] does. It works like [Monitor.Status], but reads the store only once in four intervals, and
+// only if somebody calls it. If only the sizes can't be read, as while a table is locked, they are -1. Don't change the
+// result: others get the same one.
+func (m *Monitor) Storage(ctx context.Context) (ops.Storage, error) {
+	if err := m.check(ctx); err != nil {
+		return ops.Storage{}, err
+	}
+	return m.storage.get(ctx)
+}
+
+func readStorage(s Store) (ops.Storage, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), answerTimeout)
+	defer cancel()
+	report, err := storage.Read(ctx, s, storage.Options{})
+	if err != nil {
+		return ops.Storage{}, err
+	}
+	result := ops.Storage{Now: report.Now, OldSnapshot: (*ops.OldSnapshot)(report.OldSnapshot)}
+	for _, k := range report.Kinds {
+		result.Kinds = append(result.Kinds, ops.RecordKind(k))
+	}
+	return result, nil
+}
+
+// A reading is the latest result of a read of the store, which all callers share. It is safe for concurrent use.
+type reading[T any] struct {
+	read     func() (T, error)
+	interval time.Duration
+
+	mu     sync.Mutex
+	done   chan struct{} // is closed when the present read has ended; nil if there is none
+	next   time.Time     // no read begins before
+	result T
+	err    error
+}
+
+func newReading[T any](interval time.Duration, read func() (T, error)) *reading[T] {
+	return &reading[T]{read: read, interval: interval, err: noAnswer{}}
+}
+
+// get begins a read if it is time, and waits for it at most longestWait.
+func (r *reading[T]) get(ctx context.Context) (T, error) {
+	r.mu.Lock()
+	if r.done == nil && !time.Now().Before(r.next) {
+		r.done = make(chan struct{})
+		go r.refresh(r.done) // it goes on without this caller
+	}
+	done := r.done
+	r.mu.Unlock()
+	if done != nil {
+		due, stopTimer := timer.Start(longestWait)
+		defer stopTimer()
+		select {
+		case <-done:
+		case <-due:
+		case <-ctx.Done():
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.result, r.err
+}
+
+// refresh reads the store, and closes done.
+func (r *reading[T]) refresh(done chan struct{}) {
+	began := time.Now()
+	result, err := r.read()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.result, r.err, r.done = result, err, nil
+	pause := r.interval
+	if err == nil {
+		pause = max(pause, min(idleShare*time.Since(began), longestPause))
+	}
+	r.next = began.Add(pause)
+	close(done)
+}

@@ -152,10 +152,13 @@ type placeCount struct {
 	hasZero bool // otherwise it is 0 for most places, and has a series only while it is not
 }
 
-func waitingJobsOf(p ops.Place) int     { return p.Waiting + p.Later + p.Held }
+func waitingJobsOf(p ops.Place) int { return p.Waiting + p.Later + p.Held }
+
 func quarantinedJobsOf(p ops.Place) int { return p.Stuck - p.Held - p.Deadlocked }
-func failingOf(p ops.Place) int         { return p.Failing }
-func stuckOf(p ops.Place) int           { return p.Stuck }
+
+func failingOf(p ops.Place) int { return p.Failing }
+
+func stuckOf(p ops.Place) int { return p.Stuck }
 
 // totals are the numbers of the gauge countersign.work, by the values of its label "state".
 var totals = map[string]func(ops.Place) int{
@@ -320,4 +323,99 @@ func queue(s countersign.Scope) string {
 		return s.EventStore
 	}
 	return s.EventStore + "/" + s.Namespace
+}
+
+// limitGauges are the gauges of named limits. No series has a key: there can be any number of them, and they can be personal data.
+type limitGauges struct {
+	running, concurrency, keys, sampled metric.Int64Observable
+}
+
+func newLimitGauges(count func(name, unit, description string) metric.Int64Observable) limitGauges {
+	return limitGauges{
+		running:     count("countersign.limits.running", "{job}", "The jobs that hold a slot in a named limit, with all its keys."),
+		concurrency: count("countersign.limits.concurrency", "{job}", "How many jobs a named limit lets run, or each of its keys that has no value of its own."),
+		keys:        count("countersign.limits.keys", "{key}", "The keys of a named limit that are active, full or paused. A limit that is not per key counts as one key."),
+		sampled:     count("countersign.limits.sampled", "", "1 if not all keys of a named limit were looked at, otherwise 0."),
+	}
+}
+
+func (g limitGauges) observe(o metric.Observer, all []ops.NamedLimit) {
+	for _, l := range all[:min(len(all), maxSeries)] {
+		with := labels{"event_store", l.EventStore, "limit", l.Name}.option()
+		o.ObserveInt64(g.running, int64(l.Running), with)
+		o.ObserveInt64(g.sampled, oneIf(l.AtLeast), with)
+		if l.Concurrency > 0 {
+			o.ObserveInt64(g.concurrency, int64(l.Concurrency), with)
+		}
+		for state, keys := range keysByState(l) {
+			o.ObserveInt64(g.keys, keys, with, metric.WithAttributes(attribute.String("state", state)))
+		}
+	}
+}
+
+func keysByState(l ops.NamedLimit) map[string]int64 {
+	if l.PerKey {
+		return map[string]int64{"active": int64(l.ActiveKeys), "full": int64(l.FullKeys), "paused": int64(l.PausedKeys)}
+	}
+	isPaused := !l.PausedUntil.IsZero()
+	return map[string]int64{"active": oneIf(l.Running > 0 || l.IsFull || isPaused), "full": oneIf(l.IsFull), "paused": oneIf(isPaused)}
+}
+
+// storageGauges are the gauges of [ops.Storage]. What is unknown has no series.
+type storageGauges struct {
+	rows, size, late, oldSnapshot metric.Int64Observable
+	keep, behind, snapshotAge     metric.Float64Observable
+}
+
+func newStorageGauges(count func(name, unit, description string) metric.Int64Observable, age func(name, description string) metric.Float64Observable) storageGauges {
+	return storageGauges{
+		rows:        count("countersign.storage.rows", "{row}", "The rows of a kind of records. Large numbers are estimates."),
+		size:        count("countersign.storage.size", "By", "The space that a kind of records takes, with its indexes. It can be an estimate."),
+		keep:        age("countersign.retention.period", "How long a kind of records is kept. Kinds without a period have no series."),
+		behind:      age("countersign.retention.behind", "How long ago the next pass of pruning became due."),
+		late:        count("countersign.retention.late", "", "1 if pruning has missed a whole pass or has stopped, otherwise 0."),
+		oldSnapshot: count("countersign.storage.old_snapshot", "", "1 if an old snapshot keeps the database from reusing space, otherwise 0."),
+		snapshotAge: age("countersign.storage.old_snapshot_age", "The age of that snapshot, if it is known, or 0 if there is none."),
+	}
+}
+
+func (g storageGauges) observe(o metric.Observer, s ops.Storage) {
+	if s.Kinds[0].Retention == "unknown" { // it is an adapter
+		return
+	}
+	for _, k := range s.Kinds {
+		g.observeKind(o, k)
+	}
+	held := s.OldSnapshot
+	o.ObserveInt64(g.oldSnapshot, oneIf(held != nil))
+	switch {
+	case held == nil:
+		o.ObserveFloat64(g.snapshotAge, 0)
+	case !held.Since.IsZero():
+		o.ObserveFloat64(g.snapshotAge, max(s.Now.Sub(held.Since), 0).Seconds())
+	}
+}
+
+func (g storageGauges) observeKind(o metric.Observer, k ops.RecordKind) {
+	with := labels{"records", k.Name}.option()
+	if k.Rows >= 0 {
+		o.ObserveInt64(g.rows, k.Rows, with)
+	}
+	if k.Bytes >= 0 {
+		o.ObserveInt64(g.size, k.Bytes, with)
+	}
+	if k.Retention == "period" {
+		o.ObserveFloat64(g.keep, k.Keep.Seconds(), with)
+	}
+	if k.Retention == "period" || k.Retention == "contract" {
+		o.ObserveFloat64(g.behind, k.Behind.Seconds(), with)
+		o.ObserveInt64(g.late, oneIf(k.Problem != ""), with)
+	}
+}
+
+func oneIf(isTrue bool) int64 {
+	if isTrue {
+		return 1
+	}
+	return 0
 }
