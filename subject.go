@@ -10,19 +10,19 @@ import (
 // these names.
 type Subject string
 
-// The kinds of subjects, with the names that follow.
+// The kinds of subjects. The comment of each lists the names that follow the kind in a [Subject].
 const (
-	MessageSubject   = "message"   // of once.Do: the handler and the message's id
-	OwnerSubject     = "owner"     // its id
+	MessageSubject   = "message"   // a message of once.Do: the handler and the message's id
+	OwnerSubject     = "owner"     // the owner's id
 	EffectSubject    = "effect"    // the owner and the effect's id
-	JobSubject       = "job"       // its id
+	JobSubject       = "job"       // the job's id
 	TriggerSubject   = "trigger"   // the event store, the namespace or "" for the application's queue, and the trigger
-	DeliverySubject  = "delivery"  // of package ack: the key of its record
+	DeliverySubject  = "delivery"  // a delivery of package ack: the key of its record
 	PartitionSubject = "partition" // the event store, namespace and sequence, the observer, and the source
 	ScheduleSubject  = "schedule"  // the event store and the namespace as for a trigger, and the schedule's id
 )
 
-// NewSubject returns a subject. The names are escaped like those in a URL.
+// NewSubject joins a kind and its names into a subject. Each name is escaped like a segment of a URL path.
 func NewSubject(kind string, names ...string) Subject {
 	var b strings.Builder
 	b.WriteString(kind)
@@ -59,7 +59,7 @@ func WithCause(ctx context.Context, cause Subject) context.Context {
 	return context.WithValue(ctx, causeKey{}, cause)
 }
 
-// CauseOf returns what [WithCause] has set, or "".
+// CauseOf returns the cause that [WithCause] has set in ctx, or "".
 func CauseOf(ctx context.Context) Subject {
 	cause, _ := ctx.Value(causeKey{}).(Subject)
 	return cause

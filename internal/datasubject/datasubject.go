@@ -1,7 +1,9 @@
-// Package datasubject says whom work is about, and for which tenant it runs, so that an erasure need not search for it.
+// Package datasubject labels work with the person that it is about (its data subject) and with the tenant that it runs
+// for, so that an erasure finds their records without a search.
 //
-// A program names a data subject, and only its hash goes on from there, in a [Label]. The store writes the label in the transaction of
-// each record. A claim reads it back, and the runner puts it into the context of the user's function, so what that causes inherits it.
+// A program names a data subject, and only the hash of that name is passed on, in a [Label]. The store writes the label
+// in the same transaction as the record. A claim reads it back, and the runner puts it into the context of the user's
+// function. So the records that this function creates inherit the label.
 package datasubject
 
 import (
@@ -13,17 +15,17 @@ import (
 	"github.com/countersign/countersign/internal/digest"
 )
 
-// HashDigits is the length of a hash.
+// HashDigits is the length of each hash in a [Label], in hexadecimal digits.
 const HashDigits = 32
 
 // A Label has the hashes by which an erasure finds a record. Each can be empty.
 type Label struct {
 	Subject string
-	Tenant  string // for work that a tenant has caused outside of its namespace
+	Tenant  string // finds the work that a tenant has caused outside of its own namespace
 }
 
-// Hash returns the hash of a data subject, or "" for an empty one. It ignores white space at both ends, which is easily pasted along.
-// It is stored format.
+// Hash returns the hash of a data subject's name, or "" for an empty name. It ignores white space at both ends, which
+// is easily pasted by accident. The hash is stored, so it must never change.
 func Hash(subject string) string {
 	subject = strings.TrimSpace(subject)
 	if subject == "" {
@@ -32,9 +34,9 @@ func Hash(subject string) string {
 	return digest.Of("countersign/data-subject/v1", subject)[:HashDigits]
 }
 
-// HashInherited returns the hash for work that has inherited a data subject from an event, or through a key that names
-// it, given the subject's [Hash]. An erasure waits for such work, and does not cancel it. The result is "" for "".
-// It is stored format.
+// HashInherited derives a second hash from a data subject's [Hash], or returns "" for "". It labels work that has only
+// inherited the subject, from an event or through a key that names it. An erasure waits for such work, and does not
+// cancel it. The hash is stored, so it must never change.
 func HashInherited(hash string) string {
 	if hash == "" {
 		return ""
@@ -42,14 +44,15 @@ func HashInherited(hash string) string {
 	return digest.Of("countersign/event-subject/v1", hash)[:HashDigits]
 }
 
-// HashTenant returns the hash of a tenant. An outbox message does not know its event store, and passes "". It is stored format.
+// HashTenant returns the hash of a tenant. For an outbox message, which does not know its event store, pass "" as
+// eventStore. The hash is stored, so it must never change.
 func HashTenant(eventStore, namespace string) string {
 	return digest.Of("countersign/tenant/v1", eventStore, namespace)[:HashDigits]
 }
 
-// AsCreator returns the label for an owner or a schedule that work with the label l has created. Others can share such
-// a record, so an erasure only lists it. The hashes differ from those of l, because releases that don't know these
-// labels would refuse to erase l. They are stored format.
+// AsCreator returns the label to store on an owner or a schedule that was created by work labelled l. Other people can
+// share such a record, so an erasure only lists it. The hashes differ from those of l, because older releases, which
+// don't know these labels, would otherwise refuse to erase l. The hashes are stored, so they must never change.
 func (l Label) AsCreator() Label {
 	hashOf := func(hash string) string {
 		if hash == "" {
@@ -60,14 +63,15 @@ func (l Label) AsCreator() Label {
 	return Label{Subject: hashOf(l.Subject), Tenant: hashOf(l.Tenant)}
 }
 
-// IsHash reports whether a text can be one of the hashes in a label.
+// IsHash reports whether text is valid as a field of a [Label]: empty, or [HashDigits] lower-case hexadecimal digits.
 func IsHash(text string) bool {
 	return text == "" || len(text) == HashDigits && strings.Trim(text, "0123456789abcdef") == ""
 }
 
 const textPrefix = "countersign.label:"
 
-// Text returns the form in which a label travels in a claim, over the network, or in a row of new_jobs. It is "" for the zero label.
+// Text encodes the label as one string, for a claim, for the network, or for a row of the table new_jobs. It returns ""
+// for the zero label.
 func (l Label) Text() string {
 	if l == (Label{}) {
 		return ""
@@ -85,7 +89,8 @@ func Parse(text string) Label {
 	return Label{Subject: subject, Tenant: tenant}
 }
 
-// Named returns the label with another data subject. The text of a whole label replaces the tenant too.
+// Named returns l with the hash of subject as its data subject. If subject is the [Label.Text] of a label, it returns
+// that label instead, so the tenant is replaced too.
 func (l Label) Named(subject string) Label {
 	if whole := Parse(subject); whole != (Label{}) {
 		return whole
@@ -94,10 +99,11 @@ func (l Label) Named(subject string) Label {
 	return l
 }
 
-// ForKey returns what a job with a unique key, or a schedule with an id, inherits of l. Others can share such a record,
-// so that is nothing unless the key names the subject: it equals the subject, or its whole part before or after one "/"
-// or ":" does. Even then "product/7" need not be about customer "7", so the subject is only inherited: see
-// [HashInherited]. The tenant is never passed on, because its erasure would cancel what the record causes.
+// ForKey returns the label that a job with a unique key, or a schedule with an id, inherits from l. Other people can
+// share such a record, so the result is the zero label unless the key names the data subject. It does so if the subject
+// equals the key, or all that precedes or follows one "/" or ":" in it. Even then "product/7" need not be about
+// customer "7", so the result has the hash of [HashInherited]. It never has the tenant, because erasing that tenant
+// would cancel the work that the shared record causes.
 //
 // The clients for Python and TypeScript have the same rule.
 func (l Label) ForKey(key string) Label {
@@ -119,8 +125,9 @@ func (l Label) ForKey(key string) Label {
 	return Label{}
 }
 
-// IsDroppedBy reports whether an erasure by this label would miss a job in a queue that is recorded with it. That
-// happens only to a job with a unique key and without a subject of its own: see [Label.ForKey].
+// IsDroppedBy reports whether a job that is enqueued under label l loses a part of l, so that an erasure would miss the
+// job. The arguments are the job's unique key, its own data subject and its queue. Only a job with a unique key and
+// without its own subject can lose anything: see [Label.ForKey].
 func (l Label) IsDroppedBy(uniqueKey, subject, eventStore, namespace string) bool {
 	if uniqueKey == "" || subject != "" {
 		return false
@@ -129,27 +136,28 @@ func (l Label) IsDroppedBy(uniqueKey, subject, eventStore, namespace string) boo
 	return dropsTenant || l.Subject != "" && l.ForKey(uniqueKey) == Label{}
 }
 
-// Key is the key of the label and the tenant in a context. It is a plain string, because a *gin.Context passes on no
-// other keys.
+// Key is the context key of the label and the tenant. It is a plain string, because a *gin.Context forwards only
+// string keys.
 const Key = "github.com/countersign/countersign/datasubject"
 
-// A Slot lets a handler name the data subject for the code that has called it, which never sees a context that the handler derives.
-// The zero value is empty.
+// A Slot is a mutable label in a handler's context. The handler fills it to tell its caller the data subject, because
+// the caller never sees a context that the handler derives. The zero value is empty.
 type Slot struct{ label atomic.Pointer[Label] }
 
-// Fill replaces the label of the contexts that have the slot.
+// Fill sets the slot's label, which replaces the label of the contexts that use the slot: see [WithSlot].
 func (s *Slot) Fill(l Label) { s.label.Store(&l) }
 
+// A labelContext is a context that carries a label, a handler's slot and a tenant, all under [Key].
 type labelContext struct {
 	context.Context
 	label Label
-	slot  *Slot // that of the innermost handler, or nil
+	slot  *Slot // the slot of the innermost handler, or nil
 
-	eventStore, namespace string // see [TenantOf]
-	tenantHash            string // replaces that of the label if replacesTenant is true
+	eventStore, namespace string // the tenant that [WithTenant] has set
+	tenantHash            string // overrides label.Tenant if replacesTenant is true
 
-	followsSlot    bool // false if the label was set within that handler, for some of its calls
-	replacesTenant bool // [WithTenant] came after the label was set
+	followsSlot    bool // a filled slot overrides label; false if [With] has set the label inside the handler
+	replacesTenant bool // [WithTenant] was called after the label was set
 }
 
 // Value implements [context.Context].
@@ -175,7 +183,7 @@ func derive(ctx context.Context) *labelContext {
 	return c
 }
 
-// Of returns the label of the work that is done with a context.
+// Of returns the label that ctx carries, or the zero label.
 func Of(ctx context.Context) Label {
 	c := find(ctx)
 	if c == nil {
@@ -188,8 +196,8 @@ func Of(ctx context.Context) Label {
 	return label
 }
 
-// OfHandler returns the label that the handler's slot gets if the data subject is named with ctx. It differs from [Of]
-// in a handler that has a tenant and makes some calls for another one: that handler keeps its own.
+// OfHandler returns the label from which to fill the handler's slot when a data subject is named with ctx. It is like
+// [Of], but if a handler of one tenant has derived ctx for another tenant, the result keeps the handler's own tenant.
 func OfHandler(ctx context.Context) Label {
 	label := Of(ctx)
 	if c := find(ctx); c != nil {
@@ -215,29 +223,29 @@ func SlotOf(ctx context.Context) *Slot {
 	return nil
 }
 
-// With returns a context that has a label, whatever its handler names later.
+// With returns a context that carries the label l, even if the handler's slot is filled later.
 func With(ctx context.Context, l Label) context.Context {
 	c := derive(ctx)
 	c.label, c.followsSlot, c.replacesTenant = l, false, false
 	return c
 }
 
-// WithSlot returns the context for a handler. It has the label until the slot is filled.
+// WithSlot returns the context for a handler. It carries l until the slot is filled, and then the slot's label.
 func WithSlot(ctx context.Context, l Label, slot *Slot) context.Context {
 	c := derive(ctx)
 	c.label, c.slot, c.followsSlot, c.replacesTenant = l, slot, true, false
 	return c
 }
 
-// ForHandler is [WithSlot] with a new slot, and the label of ctx.
+// ForHandler returns the context for a handler, with the label of ctx and a new, empty slot: see [WithSlot].
 func ForHandler(ctx context.Context) context.Context { return WithSlot(ctx, Of(ctx), new(Slot)) }
 
 // DefaultNamespace is the namespace of countersign.DefaultScope.
 const DefaultNamespace = "default"
 
-// WithTenant returns a context for a function that runs for a namespace. The empty name is that of an application's
-// queue, and hides the tenant of an outer function. The label gets this tenant too, while its data subject still
-// follows the handler's slot.
+// WithTenant returns a context whose tenant is the given namespace. An empty namespace stands for an application's
+// queue, and hides any tenant that ctx has. The context's label gets the new tenant too, but filling the handler's slot
+// still changes its data subject.
 func WithTenant(ctx context.Context, eventStore, namespace string) context.Context {
 	c := derive(ctx)
 	c.eventStore, c.namespace = eventStore, namespace
@@ -245,7 +253,7 @@ func WithTenant(ctx context.Context, eventStore, namespace string) context.Conte
 	return c
 }
 
-// TenantOf returns what [WithTenant] has set, or empty names.
+// TenantOf returns the event store and the namespace that [WithTenant] has set, or empty strings.
 func TenantOf(ctx context.Context) (eventStore, namespace string) {
 	if c := find(ctx); c != nil {
 		return c.eventStore, c.namespace
@@ -253,13 +261,14 @@ func TenantOf(ctx context.Context) (eventStore, namespace string) {
 	return "", ""
 }
 
-// IsTenant reports whether a namespace is that of a tenant. The default one and an application's queue serve everybody.
+// IsTenant reports whether a namespace belongs to a tenant. The default namespace and an application's queue ("")
+// don't, because they serve everybody.
 func IsTenant(namespace string) bool {
 	return namespace != "" && namespace != DefaultNamespace
 }
 
-// LabelToPassOn returns the label that a record in a namespace passes on. stored is the text of its own, which lacks
-// the tenant if the namespace names that.
+// LabelToPassOn returns the label for the work that a record causes. stored is the [Label.Text] of the record's label.
+// If the record's namespace belongs to a tenant, stored lacks that tenant, so the result adds it.
 func LabelToPassOn(stored, eventStore, namespace string) Label {
 	label := Parse(stored)
 	if IsTenant(namespace) {
@@ -268,11 +277,11 @@ func LabelToPassOn(stored, eventStore, namespace string) Label {
 	return label
 }
 
-// IsShared reports whether the program has named the empty data subject for ctx, which says that the work serves many
-// people. It is false if the program has named none.
+// IsShared reports whether the program has explicitly set the data subject of ctx to "", which means that the work
+// serves many people. It is false if the program has set no data subject at all.
 func IsShared(ctx context.Context) bool {
 	c := find(ctx)
-	for c != nil && c.replacesTenant { // it has only copied the subject of an outer context, if there is one
+	for c != nil && c.replacesTenant { // skip the contexts of WithTenant, which only copy an outer subject
 		c = find(c.Context)
 	}
 	if c == nil {

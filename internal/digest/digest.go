@@ -7,8 +7,8 @@ import (
 	"encoding/hex"
 )
 
-// Of returns the SHA-256 of texts in hexadecimal digits. Each one is written with its length, so that no
-// two lists of texts are the same. The first one says what the id is for.
+// Of returns the SHA-256 of texts in hexadecimal digits, for use as an id. It hashes each text with its length, so that
+// different lists never give the same input. Let the first text name the purpose of the id.
 func Of(texts ...string) string {
 	b := make([]byte, 0, 256)
 	for _, text := range texts {

@@ -20,11 +20,11 @@ func Marshal(value any) ([]byte, error) {
 // CheckExported returns an error if t is a struct of which JSON keeps nothing, because none of its fields is exported.
 // It also looks behind pointers, and into slices, arrays and maps.
 func CheckExported(t reflect.Type) error {
-	const deepest = 8 // a slice can be its own element
+	const deepest = 8 // ends the loop for a recursive type, such as type T []T
 	for range deepest {
 		switch reflect.Zero(reflect.PointerTo(t)).Interface().(type) {
-		case json.Marshaler, encoding.TextMarshaler, interface{ ProtoMessage() }: // an empty message has hidden fields
-			return nil
+		case json.Marshaler, encoding.TextMarshaler, interface{ ProtoMessage() }:
+			return nil // a marshaler encodes itself, and an empty protobuf message has only unexported fields
 		}
 		switch t.Kind() {
 		case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
@@ -53,9 +53,9 @@ func checkFields(t reflect.Type) error {
 	return nil
 }
 
-// Unmarshal decodes as [json.Unmarshal] does, except that a value of type any gets a [json.Number] for an integer
-// whose digits a float64 would change. All other numbers in such values are float64, also in the same document. into
-// points to a zero value.
+// Unmarshal is like [json.Unmarshal], but does not round large integers. Where the target has the type any, an integer
+// whose digits a float64 would change becomes a [json.Number]. All other numbers there become float64, also in the same
+// document. into must point to a zero value.
 func Unmarshal(doc []byte, into any) error {
 	if isFlat(reflect.TypeOf(into)) || !hasWideInteger(doc) {
 		return json.Unmarshal(doc, into)
@@ -116,8 +116,8 @@ func restoreFloats(v reflect.Value) {
 	}
 }
 
-// mayHoldInterface reports whether package json may have filled an interface inside a value of type t. It has not
-// if t decodes itself. Such a type has chosen its own numbers, and its values can have cycles.
+// mayHoldInterface reports whether package json may have filled an interface inside a value of type t. It is false if t
+// has its own unmarshal method: that method decides how numbers are represented, and its values can have cycles.
 func mayHoldInterface(t reflect.Type) bool {
 	switch t.Kind() {
 	case reflect.Interface, reflect.Struct:
@@ -135,8 +135,8 @@ func mayHoldInterface(t reflect.Type) bool {
 	return true
 }
 
-// withFloats turns each json.Number of an untyped value into a float64, unless it is a wide integer or overflows. It
-// changes maps and slices in place.
+// withFloats converts each [json.Number] in a decoded value to a float64. It keeps integers whose digits that would
+// change, and numbers that would overflow. It changes maps and slices in place.
 func withFloats(value any) any {
 	switch v := value.(type) {
 	case json.Number:

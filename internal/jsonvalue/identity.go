@@ -12,7 +12,7 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// The first byte of each part of an identity.
+// These tags begin each value in the encoding of [Identity], and give its type.
 const (
 	tagNull    = 'z'
 	tagFalse   = 'f'
@@ -24,8 +24,8 @@ const (
 	tagInvalid = '!'
 )
 
-// Identity appends an encoding of a JSON value. Two values have the same encoding only
-// if they are equal:
+// Identity appends to dst a canonical encoding of the JSON value raw, for comparing and hashing. Two values have the
+// same encoding only if they are equal:
 //
 //   - Numbers are compared as exact decimals: 1, 1.0 and 10e-1 are equal, and so are -0 and 0.
 //   - Strings are compared by their UTF-16 code units.
@@ -52,7 +52,7 @@ func Identity(dst, raw []byte, fold bool) []byte {
 	if tree.Parse(raw, Limits{}) != nil {
 		return appendPart(dst, tagInvalid, raw)
 	}
-	dst = slices.Grow(dst, len(raw)+6*len(tree.Nodes)) // about the size of the result
+	dst = slices.Grow(dst, len(raw)+6*len(tree.Nodes)) // reserve the estimated size of the encoding
 	return tree.AppendIdentity(dst, 0, fold)
 }
 
@@ -76,7 +76,7 @@ func (t *Tree) AppendIdentity(dst []byte, node int32, fold bool) []byte {
 	}
 }
 
-// AppendNameIdentity appends the [Identity] of a member's name, as a string.
+// AppendNameIdentity appends the [Identity] that a member's name would have as a string value.
 func (t *Tree) AppendNameIdentity(dst []byte, node int32) []byte {
 	n := &t.Nodes[node]
 	return t.appendScalar(dst, t.Doc[n.NameStart:n.NameEnd], false)
@@ -87,8 +87,8 @@ type member struct {
 	node int32
 }
 
-// appendMembers appends the members of an object, sorted by name. It uses the tree's memory,
-// because a schema can ask for the identity of one object thousands of times.
+// appendMembers appends the names and identities of an object's members, sorted by name. It reuses the tree's buffers,
+// because validation against a schema can ask for the identity of one object thousands of times.
 func (t *Tree) appendMembers(dst []byte, object int32, fold bool) []byte {
 	firstMember := len(t.members)
 	firstByte := len(t.unescaped)
@@ -111,13 +111,13 @@ func (t *Tree) appendMembers(dst []byte, object int32, fold bool) []byte {
 		dst = append(dst, m.name...)
 		dst = t.AppendIdentity(dst, m.node, fold)
 	}
-	clear(t.members[firstMember:]) // so that a pooled tree does not keep the document
+	clear(t.members[firstMember:]) // drop the names, so that a pooled tree does not keep the document alive
 	t.members = t.members[:firstMember]
 	t.unescaped = t.unescaped[:firstByte]
 	return dst
 }
 
-// fold returns the case folding of valid UTF-8. The next call overwrites it.
+// fold returns text with its case folded. text must be valid UTF-8. The next call overwrites the result.
 func (t *Tree) fold(text []byte) []byte {
 	if t.caser == nil {
 		t.caser = new(cases.Fold())
@@ -160,9 +160,8 @@ func appendLength(dst []byte, n int) []byte { return binary.BigEndian.AppendUint
 // numbers: "0", or the digits without leading and trailing zeros, then "e" and the
 // power of ten. raw must be a number from a valid document.
 //
-// The time grows only with the length of raw. So the exponent is computed on its
-// decimal digits: 1e1000000 must not be expanded to a million digits, and the exponent
-// itself may have a million digits.
+// Its running time depends only on the length of raw. For that, it does the arithmetic on the exponent's decimal
+// digits: 1e1000000 must not be expanded to a million digits, and the exponent itself may have a million digits.
 func AppendNumber(dst, raw []byte) []byte {
 	mantissa, exponent := raw, []byte(nil)
 	for i, b := range raw {
@@ -200,12 +199,12 @@ func AppendNumber(dst, raw []byte) []byte {
 	return appendSum(dst, exponent, shift)
 }
 
-// longExponent is the number of digits from which the sum of an exponent and a shift
-// may overflow an int64.
+// longExponent is the length of an exponent, in digits, from which [appendSum] adds digit by digit, because the sum may
+// overflow an int64.
 const longExponent = 18
 
-// appendSum appends the decimal sum of an exponent and a shift. The shift is at most
-// the length of the document.
+// appendSum appends exponent + shift in decimal. exponent is the text after a number's "e", and can have any length.
+// The magnitude of shift is at most the length of the document.
 func appendSum(dst, exponent []byte, shift int) []byte {
 	negative := false
 	if len(exponent) > 0 && (exponent[0] == '-' || exponent[0] == '+') {

@@ -11,17 +11,19 @@ import (
 	"golang.org/x/text/cases"
 )
 
-// MaxDepth is the depth that [Limits] allows by default. A scalar has depth 0,
-// an array of scalars depth 1.
+// One scanner reads all documents. [Check] runs it only to validate a document. [Tree.Parse] also lets it record a
+// [Node] for each value, with offsets into the document, so nothing is copied or decoded.
+
+// MaxDepth is the nesting depth that [Limits] allows by default. A scalar has depth 0, and an array of scalars depth 1.
 const MaxDepth = 512
 
-// ByteOrderMark is what some editors put before a text in UTF-8.
+// ByteOrderMark is the character that some editors put at the start of a UTF-8 file. [Check] refuses it.
 const ByteOrderMark = "\ufeff"
 
 // Limits says how large a document may be.
 type Limits struct {
-	Depth  int // of nested arrays and objects; 0 means [MaxDepth]
-	Values int // scalars, arrays and objects at any depth; 0 means no limit
+	Depth  int // maximum nesting of arrays and objects; 0 means [MaxDepth]
+	Values int // maximum number of scalars, arrays and objects, at any depth; 0 means no limit
 }
 
 func (l Limits) depth() int {
@@ -39,7 +41,7 @@ func (l Limits) depth() int {
 // reported before all other errors, which are reported in the order of the document.
 func Check(doc []byte, limits Limits) error { return scan(doc, limits, nil) }
 
-// What scan expects at the current offset.
+// The states of [scan]. Each says which token may come next.
 const (
 	wantValue      = iota
 	wantFirstValue // a value, or the end of the array
@@ -48,9 +50,8 @@ const (
 	wantSeparator // a comma, a closing bracket, or the end of the document
 )
 
-// scan checks a document. If tree is not nil, it also adds the nodes to it. It keeps
-// the open brackets in a slice of its own: with recursion, an attacker could make the
-// stack grow with the document.
+// scan checks a document. If tree is not nil, it also adds a node to it for each value. It tracks the open brackets in
+// a slice and does not recurse, so that a deeply nested document can't grow the goroutine's stack.
 func scan(doc []byte, limits Limits, tree *Tree) error {
 	if !utf8.Valid(doc) {
 		return &SyntaxError{Offset: validPrefix(doc), Reason: "not UTF-8"}
@@ -86,7 +87,7 @@ func scan(doc []byte, limits Limits, tree *Tree) error {
 				want = wantName
 			case b == ',':
 				want = wantValue
-			case b == bracket+2: // the closing bracket
+			case b == bracket+2: // in ASCII, a closing bracket is its opening bracket plus 2
 				open = open[:len(open)-1]
 				if tree != nil {
 					tree.close(i + 1)
@@ -192,8 +193,8 @@ func validPrefix(doc []byte) int {
 	return len(doc)
 }
 
-// plain has the bytes that need no escape in a string. It includes all bytes from 0x80
-// on, because UTF-8 is checked before, for the whole document.
+// plain is true for each byte that needs no escape in a JSON string. That includes all bytes from 0x80 on, because
+// [scan] has already checked that the whole document is UTF-8.
 var plain = func() (t [256]bool) {
 	for b := 0x20; b < len(t); b++ {
 		t[b] = b != '"' && b != '\\'
@@ -212,9 +213,8 @@ func skipSpace(doc []byte, i int) int {
 	return i
 }
 
-// scanString reads the string whose opening quote is at i. It returns the offset after
-// the closing quote, and whether the string has escapes. If reason is not empty, the
-// string is invalid at end.
+// scanString reads the string whose opening quote is at offset i. It returns the offset after the closing quote, and
+// whether the string has escapes. If the string is invalid, reason says why, and end is the offset of the fault.
 func scanString(doc []byte, i int) (end int, escaped bool, reason string) {
 	i++
 	for {
@@ -254,8 +254,8 @@ func scanString(doc []byte, i int) (end int, escaped bool, reason string) {
 	}
 }
 
-// scanNumber returns the offset after the number that begins at i. If reason is not
-// empty, the number is invalid at end.
+// scanNumber returns the offset after the number that begins at offset i. If the number is invalid, reason says why,
+// and end is the offset of the fault.
 func scanNumber(doc []byte, i int) (end int, reason string) {
 	if i < len(doc) && doc[i] == '-' {
 		i++
@@ -296,7 +296,7 @@ func skipDigits(doc []byte, i int) int {
 }
 
 // skipValue returns the offset after the value that begins at i. In an invalid document
-// the result is undefined, but never greater than the length.
+// the result is undefined, but never greater than len(doc).
 func skipValue(doc []byte, i int) int {
 	if i >= len(doc) {
 		return len(doc)
@@ -343,12 +343,12 @@ const (
 	Object
 )
 
-// A Node is a value in a [Tree]. The offsets are those in the document.
+// A Node is one JSON value in a [Tree]. Its positions are byte offsets into the tree's document.
 type Node struct {
 	Start, End         int32 // the value's raw text
 	NameStart, NameEnd int32 // the member name, with its quotes; both 0 if there is none
 	Next               int32 // the index of the first node after this one and its descendants
-	Size               int32 // the number of elements or members, without Shadowed ones
+	Size               int32 // the number of elements or members, not counting Shadowed members
 	Kind               Kind
 	Escaped            bool // whether a string has escapes
 	NameEscaped        bool
@@ -365,15 +365,15 @@ type Tree struct {
 	Doc   []byte
 	Nodes []Node
 
-	stack   []int32 // the open arrays and objects
-	pending Node    // carries the member name to the value that follows
-	table   []int32 // a hash table of the members of one object
+	stack   []int32 // the arrays and objects whose closing bracket has not been read yet
+	pending Node    // holds a member's name until its value is read
+	table   []int32 // a hash table with which shadow finds repeated member names
 	names   [2][]byte
 
-	// The memory of AppendIdentity.
-	members   []member     // a stack of the members of the open objects
-	unescaped []byte       // a stack of their names that have escapes
-	caser     *cases.Caser // nil until a string is folded
+	// Buffers that [Tree.AppendIdentity] reuses between calls.
+	members   []member     // a stack of the members of the objects that are being encoded
+	unescaped []byte       // a stack of the unescaped member names, for names that have escapes
+	caser     *cases.Caser // folds case; nil until it is first needed
 	folded    []byte
 }
 
@@ -400,13 +400,13 @@ func (t *Tree) Text(node int32, scratch []byte) []byte {
 	return text(t.Doc[n.Start:n.End], n.Escaped, scratch)
 }
 
-// Name returns the unescaped name of a member, as Text does.
+// Name returns the unescaped name of an object's member. It uses scratch as [Tree.Text] does.
 func (t *Tree) Name(node int32, scratch []byte) []byte {
 	n := &t.Nodes[node]
 	return text(t.Doc[n.NameStart:n.NameEnd], n.NameEscaped, scratch)
 }
 
-// Named reports whether a member has the name.
+// Named reports whether the unescaped name of an object's member equals name.
 func (t *Tree) Named(node int32, name string) bool {
 	n := &t.Nodes[node]
 	return equalText(t.Doc[n.NameStart:n.NameEnd], n.NameEscaped, name)
@@ -440,12 +440,12 @@ func (t *Tree) name(start, end int, escaped bool) {
 	t.pending.NameStart, t.pending.NameEnd, t.pending.NameEscaped = int32(start), int32(end), escaped
 }
 
-// fewNodes is the size from which a tree grows to its final size at once. In small steps, append
-// allocates five times as much.
+// fewNodes is the number of nodes from which a full tree grows to its estimated final size in one allocation. Growing
+// it step by step with append would allocate five times as much memory.
 const fewNodes = 32
 
-// mostValues estimates from above how many values the rest of a valid document has.
-func mostValues(rest []byte) int {
+// maxValues returns an upper bound for the number of values in the rest of a valid document.
+func maxValues(rest []byte) int {
 	separators := bytes.Count(rest, []byte(",")) + bytes.Count(rest, []byte("[")) + bytes.Count(rest, []byte("{"))
 	return 1 + min(separators, len(rest)/2)
 }
@@ -457,7 +457,7 @@ func (t *Tree) add(n Node) int32 {
 		t.Nodes[t.stack[len(t.stack)-1]].Size++
 	}
 	if len(t.Nodes) == cap(t.Nodes) && len(t.Nodes) >= fewNodes {
-		t.Nodes = slices.Grow(t.Nodes, mostValues(t.Doc[n.Start:]))
+		t.Nodes = slices.Grow(t.Nodes, maxValues(t.Doc[n.Start:]))
 	}
 	t.Nodes = append(t.Nodes, n)
 	return int32(len(t.Nodes) - 1)
@@ -481,11 +481,12 @@ func (t *Tree) close(end int) {
 	}
 }
 
-// smallObject is the number of members up to which it is faster to compare all names
-// than to use a hash table.
+// smallObject is the number of members up to which [Tree.shadow] compares all pairs of names. For so few, that is
+// faster than a hash table.
 const smallObject = 12
 
-// shadow marks the members of an object that have the same name as a later one.
+// shadow sets Shadowed on each member of an object that has the same name as a later member, and subtracts those
+// members from the object's Size.
 func (t *Tree) shadow(object int32) {
 	first, end := object+1, t.Nodes[object].Next
 	shadowed := int32(0)
@@ -510,11 +511,11 @@ func (t *Tree) shadow(object int32) {
 		t.table = make([]int32, size)
 	}
 	table := t.table[:size]
-	clear(table) // no member is node 0, so 0 is a free place
+	clear(table) // 0 marks an empty slot: node 0 is the root, which is never a member
 	for c := first; c < end; c = t.Nodes[c].Next {
 		name := t.Name(c, t.names[0])
 		if t.Nodes[c].NameEscaped {
-			t.names[0] = name // it may have grown
+			t.names[0] = name // keep the scratch buffer, which Name may have grown
 		}
 		slot := int(maphash.Bytes(seed, name) & uint64(size-1))
 		for table[slot] != 0 && !t.sameName(table[slot], c) {
@@ -541,7 +542,7 @@ func (t *Tree) sameName(a, b int32) bool {
 
 // SyntaxError says that a text is not JSON, or not valid UTF-8.
 type SyntaxError struct {
-	Offset int // of the first invalid byte
+	Offset int // the position of the first invalid byte
 	Reason string
 }
 
@@ -551,7 +552,7 @@ func (e *SyntaxError) Error() string {
 
 // DepthError says that arrays and objects are nested too deeply.
 type DepthError struct {
-	Offset int // of the first bracket beyond the limit
+	Offset int // the position of the first bracket that exceeds the limit
 	Limit  int
 }
 
@@ -561,7 +562,7 @@ func (e *DepthError) Error() string {
 
 // ValuesError says that a document has too many values.
 type ValuesError struct {
-	Offset int // of the first value beyond the limit
+	Offset int // the position of the first value that exceeds the limit
 	Limit  int
 }
 

@@ -1,4 +1,5 @@
-// Package repeat sends a request again while nobody knows whether it was carried out.
+// Package repeat retries a request while its outcome is unknown. It also computes retry delays, and shortens the texts
+// of errors for storage.
 package repeat
 
 import (
@@ -11,16 +12,15 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
-// Pauses before a request is sent again.
+// The first and the longest pause of [WhileUnknown] before a retry.
 const (
 	firstPause   = 10 * time.Millisecond
 	longestPause = 3 * time.Second
 )
 
-// WhileUnknown sends a request that has an identity. While its outcome is unknown, it sends the
-// same request again, at most so many times and until ctx ends. Only an answer tells what became
-// of the first request: a result, a refusal or a conflict. After any other error the outcome
-// stays unknown. A closed store gives no answer any more, so it isn't asked again.
+// WhileUnknown calls send, and retries while the outcome is unknown: at most times more calls, and only until ctx ends.
+// The request must have an id that makes it safe to repeat. Only a result, a refusal or a conflict tells what became of
+// the first request. After any other error the outcome stays unknown. It does not retry once the store is closed.
 func WhileUnknown[R any](ctx context.Context, times int, send func() (R, error)) (R, error) {
 	res, err := send()
 	if !errors.Is(err, countersign.ErrUnknownOutcome) {
@@ -54,7 +54,8 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// Delay returns how long to wait after so many failures in a row: it doubles with each one.
+// Delay returns how long to wait after a number of consecutive failures. The delay begins at first, and doubles with
+// each further failure, up to longest.
 func Delay(failures int, first, longest time.Duration) time.Duration {
 	if failures < 1 {
 		return 0

@@ -52,7 +52,8 @@ func Start(d time.Duration) (due <-chan struct{}, stop func() bool) {
 	return fired, time.AfterFunc(d, func() { fired <- struct{}{} }).Stop
 }
 
-// After is [Start] for a short time. Its timer can't be stopped, and stays in memory until it fires.
+// After returns a channel that gets one value after d. Use it only for short waits: unlike the timer of [Start], its
+// timer can't be stopped, and stays in memory until it fires.
 func After(d time.Duration) <-chan struct{} {
 	due, _ := Start(d)
 	return due

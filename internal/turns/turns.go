@@ -1,4 +1,4 @@
-// Package turns lets callers that need the same thing go one after another.
+// Package turns has named locks within one process, so that callers with the same name run one after another.
 package turns
 
 import (
@@ -19,11 +19,11 @@ type Turns struct {
 
 type turn struct {
 	held    chan struct{} // full while the lock is held; a channel, so that a context can end the wait
-	callers int           // those that hold the lock or wait for it; guarded by Turns.mu
+	callers int           // how many callers hold the lock or wait for it; guarded by Turns.mu
 }
 
-// Lock waits for the lock of a name. If ctx ends first, it returns the context's error. After the
-// patience has passed, it returns [context.DeadlineExceeded]. It gets a free lock without any patience.
+// Lock waits for the lock of a name, for at most patience, and then returns [context.DeadlineExceeded]. If ctx ends
+// first, it returns the context's error. It takes a free lock even if patience is 0.
 func (t *Turns) Lock(ctx context.Context, name string, patience time.Duration) (unlock func(), err error) {
 	if ctx.Err() != nil {
 		return nil, countersign.ContextError(ctx)

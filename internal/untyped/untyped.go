@@ -30,10 +30,10 @@ func New(t reflect.Type) any { return reflect.New(t).Interface() }
 // TypeOf returns the type that a pointer points to. The pointer can be a nil *T.
 func TypeOf(pointer any) reflect.Type { return reflect.TypeOf(pointer).Elem() }
 
-// Clear sets the value behind a pointer to zero, such as after a decoder has filled a part of it.
+// Clear sets *pointer to its zero value, for example after a decoder has failed and left it half filled.
 func Clear(pointer any) { reflect.ValueOf(pointer).Elem().SetZero() }
 
-// Copy sets the value behind one pointer to that behind another one of the same type.
+// Copy sets *to = *from. Both must be pointers of the same type.
 func Copy(to, from any) { reflect.ValueOf(to).Elem().Set(reflect.ValueOf(from).Elem()) }
 
 // TypeName returns what the verb %T prints for the value behind a pointer.
@@ -41,14 +41,16 @@ func TypeName(pointer any) string {
 	return fmt.Sprintf("%T", reflect.ValueOf(pointer).Elem().Interface())
 }
 
-// A Database is a once.Database. This package can't import that, because package once imports it.
+// A Database runs a function in a transaction. It repeats the interface once.Database, because package once imports
+// this package.
 type Database[Tx any] interface {
 	InTx(ctx context.Context, body func(ctx context.Context, tx Tx) error) error
 }
 
-// Widen returns a database whose transactions have the interface type Wide, which Tx must implement. It returns nil for nil.
+// Widen wraps db so that InTx passes each transaction as the interface type Wide, which Tx must implement. It returns
+// nil if db is nil.
 //
-// The result has no other method of db, so look for telemetry and other optional interfaces in db itself.
+// The wrapper has only InTx, so look for telemetry and other optional interfaces in db itself.
 func Widen[Wide, Tx any](db Database[Tx]) Database[Wide] {
 	if db == nil {
 		return nil
@@ -61,7 +63,7 @@ type widened[Wide, Tx any] struct{ db Database[Tx] }
 // InTx implements [Database].
 func (w *widened[Wide, Tx]) InTx(ctx context.Context, body func(ctx context.Context, tx Wide) error) error {
 	return w.db.InTx(ctx, func(ctx context.Context, tx Tx) error {
-		wide, _ := any(tx).(Wide) // a nil interface stays nil
+		wide, _ := any(tx).(Wide) // the assertion fails only for a nil interface, which stays nil
 		return body(ctx, wide)
 	})
 }
