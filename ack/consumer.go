@@ -326,7 +326,7 @@ func withTenantOf(log *slog.Logger, d Delivery) *slog.Logger {
 	return log
 }
 
-// This file decides when a message comes again after an outage of the database, and after a failure in [Once].
+// These functions decide when a message is delivered again after a database outage, or after a failure in [Once].
 
 // capOutageDelay returns the delay for a delivery that has met an outage, in place of the usual delay. A job keeps the
 // usual one: its queue is a database too, and may be the one that needs the rest.

@@ -392,7 +392,8 @@ func isHandlerFailure(err error) bool {
 	return returned || errors.Is(err, runner.ErrAborted) || errors.Is(err, countersign.ErrRefused)
 }
 
-// This file has what [Once] stores of messages that fail or are refused. A message that succeeds at once touches none of it.
+// [Once] stores failed attempts and dead letters for messages that fail or are refused. A message that succeeds at its
+// first attempt touches none of these records.
 
 // lettersOfConsumer returns the letters of db, or else those of its transactions, which only a request can inspect. If
 // they keep no letters either, each request calls refuse, and fails. It makes the first such request itself.

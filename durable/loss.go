@@ -506,8 +506,8 @@ func encodesItself(v reflect.Value) bool {
 	return facts.isProtobuf || facts.hasEncoder || facts.pointerHasEncoder && v.CanAddr()
 }
 
-// This file finds the values that package json leaves out of an encoding, where there is no decoded copy to compare
-// with. That is so for a payload, which need not be decodable, and for a struct in an interface.
+// Some values have no decoded copy to compare with: a payload, which need not be decodable, and a struct in an
+// interface. For these, the functions below find what package json leaves out of the encoding.
 
 // marshalWhole is [json.Marshal] with an error for a value that the encoding lacks.
 func marshalWhole(v any) ([]byte, error) {

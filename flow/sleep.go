@@ -82,7 +82,7 @@ func (s *step) wait(limit timeLimit, v verdict) error {
 // isTimeUp reports whether the time limit of a wait had passed before the history was read.
 func (s *step) isTimeUp() bool { return !s.Until.IsZero() && !s.run.now.Before(s.Until) }
 
-// This file finds loops that forget to move their date. A [First] is held. A [SleepUntil] is only logged, because
+// A loop can forget to move its date. With a [First], the flow is then held. A [SleepUntil] is only logged, because
 // correct flows also sleep until one start date in each round.
 
 // checkDeadline holds a flow that has not moved its deadline. A flow that catches up has another one in each round.

@@ -106,8 +106,8 @@ func encodeInput(input any) ([]byte, error) {
 	return text, nil
 }
 
-// This file keeps old code from losing the fields that newer code has stored, as during a rolling deployment. A field
-// is unknown if a stored value has it, it is not zero, and the code's type lacks it.
+// Old code must not lose the fields that newer code has stored, as during a rolling deployment. The checks below look
+// for unknown fields. A field is unknown if a stored value has it, it is not zero, and the code's type lacks it.
 
 // unknownFields is what a handler has not seen of the values that it has got.
 type unknownFields struct {

@@ -227,8 +227,8 @@ func echoVariable(rest string) (unnamed string, length int) {
 	return "{}", length
 }
 
-// A response is stored under the name of its route, which has the names of the path's variables. This file keeps the
-// keys valid when a variable is renamed, also those that have no link from their URL (see link.go):
+// A response is stored under the name of its route, which has the names of the path's variables. These steps keep
+// the keys valid when a variable is renamed, also those that have no link from their URL (see [urlIDs]):
 //
 //  1. The first request to a [shape] stores the shape's first names: those that have responses by then, and a
 //     head. That is its own name, unless only others have responses. The list never changes and is never
@@ -240,7 +240,7 @@ func echoVariable(rest string) (unnamed string, length int) {
 //     And as each request inserts a record there, two can't both commit, even if one has read an old snapshot.
 //
 // So a route that was never renamed stores no such link. A link is no copy, so that one erasure removes the
-// response. Mounted routes have no head: see mount.go.
+// response. Mounted routes have no head: see [answers.mountID].
 
 // shapesHandler has the first names of each shape as its answer. The shape is the id. It is stored format.
 const shapesHandler = "countersign:routes"
@@ -345,7 +345,8 @@ func listHandlers(ctx context.Context, tx once.Tx, prefix string) ([]string, err
 // that of another route, or both. A link under that name would take a key from the other route. Therefore:
 //
 //  1. Each request stores its route's name under its key, mount and shape. Requests meet there, and not at a head.
-//  2. Older releases have stored nothing there. Their responses are found under the first names, as in renaming.go.
+//  2. Older releases have stored nothing there. Their responses are found under the first names: see
+//     [answers.findUnderAllNames].
 //  3. Each name has a list of first names of its own. That it exists tells unmounted routes not to take the name as
 //     their head. We rejected a list for each mount, because a prefix can have a variable, such as a tenant.
 

@@ -27,7 +27,7 @@ const (
 //     are in the backlog. Owners without room stay unclaimed, which costs no write.
 //   - A call can't be taken back. So each kind leaves some places free, before anybody knows that it hangs.
 //   - Kinds whose calls are slow on average count as one, or many of them would fill the free places.
-//   - The last places are a reserve for kinds that the relay has not seen yet: see reserve.go.
+//   - The last places are a reserve for kinds that the relay has not seen yet: see [bulkhead.reserve].
 //
 // It is safe for concurrent use, but only one goroutine may claim.
 type bulkhead struct {
@@ -254,7 +254,7 @@ func notify(signal chan<- struct{}) {
 	}
 }
 
-// The caller of the methods below holds b.mu.
+// The caller of the methods from here to [bulkhead.slowRoom] holds b.mu.
 
 func (b *bulkhead) note(kind string) {
 	if b.firstKind == nil {

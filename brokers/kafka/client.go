@@ -24,7 +24,7 @@ type client struct {
 
 	produced sync.Map // a *producedTopic for each topic that was produced to
 
-	isWatched atomic.Bool                 // see unread.go
+	isWatched atomic.Bool                 // see [client.watchUnread]
 	sourceLog atomic.Pointer[slog.Logger] // of the latest source that was made for the client; nil if there is none
 
 	mu       sync.Mutex

@@ -72,7 +72,8 @@ func (c *client) send(ctx context.Context, topic *producedTopic, r kgo.Record) (
 	return &r, nil
 }
 
-// sendUntilStored sends a record until a confirmation counts: see confirm.go. The caller holds topic.sending.
+// sendUntilStored sends a record until a confirmation counts: see [producedTopic.accept]. The caller holds
+// topic.sending.
 func (c *client) sendUntilStored(ctx context.Context, topic *producedTopic, r kgo.Record) error {
 	doubted := map[int32][]int64{} // offsets by partition, which can change for a record without a key
 	for {

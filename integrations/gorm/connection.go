@@ -25,7 +25,7 @@ type connection struct {
 	begun   atomic.Int64          // savepoints so far
 	open    atomic.Int64          // savepoints that have not ended
 	failure atomic.Pointer[error] // why the transaction must not commit, whatever the handler returns
-	witness *gorm.Statement       // see ending.go
+	witness *gorm.Statement       // see [connection.noticeEnding]
 
 	turn   turn
 	ledger ledger // is guarded by the turn

@@ -209,7 +209,7 @@ func (p *pattern) stepsPerByte() int {
 	return p.size/4 + 2
 }
 
-// Generators write patterns with lookahead, such as ^(?!.*W), which package regexp refuses. This file
+// Generators write patterns with lookahead, such as ^(?!.*W), which package regexp refuses. A [matcher]
 // matches them in linear time: one pass over the text for each assertion notes at which positions
 // it holds, and a last pass matches the pattern itself.
 

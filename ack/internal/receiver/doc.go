@@ -6,9 +6,9 @@
 //
 // A delivery goes this way:
 //
-//  1. It takes one of the places, of which there are as many as the concurrency allows (intake.go).
+//  1. It takes one of the places, of which there are as many as the concurrency allows (loop.go).
 //  2. If its consumer and its broker need no help with it, it is handled once, and that is all. Otherwise it is [Held].
-//  3. It waits for its turn among those of its order key (turn.go), and is extended meanwhile (extend.go).
+//  3. It waits for its turn among those of its order key (turn.go), and is extended meanwhile (held.go).
 //  4. It is tried until the broker has an answer, or is left to the broker's timeout (hold.go). An outage has rules of
 //     its own if the source doesn't tell its limit of deliveries (silence.go).
 package receiver

@@ -7,7 +7,8 @@ import (
 
 // A fence keeps a process of the seventh format that is still running from writing to a store of the eighth. Only a
 // store that is migrated from a release gets one, so it is no part of a step's file. Both fences are triggers, because
-// the users' grants, views and queries depend on the names of the tables. byhand.go is for those who run the steps.
+// the users' grants, views and queries depend on the names of the tables. Users who run the steps themselves get their
+// fences from [ForPostgresByHand] and [ForSQLiteByHand].
 
 // FencedStep is the step that begins the eighth format.
 const FencedStep = 18

@@ -2,8 +2,9 @@
 //
 // A request passes these steps, and nothing is written unless it passes all of them:
 //
-//  1. The caller is authenticated, and its headers are checked (http.go, authenticate.go, protocol.go).
-//  2. The table in methods.go says which rights permit the call. A caller that has none of them is denied before the body is read.
+//  1. The caller is authenticated (access.go), and its headers are checked (http.go).
+//  2. The table in call.go says which rights permit the call. A caller that has none of them is denied before the body
+//     is read.
 //  3. The body is read and decoded, as far as the server has memory for it (receive.go, memory.go).
 //  4. The call's own function converts the request, checks its scope (access.go) and its form, and calls the store.
 //
