@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -17,6 +18,15 @@ import (
 // Change runs body in a transaction of its own. op names it in an [occurrence.UnknownOutcomeError].
 func Change(ctx context.Context, db driver.Driver, op string, body func(ctx context.Context, tx driver.Tx) error) error {
 	return txn.RunContended(ctx, db, body, func(err error) error { return &occurrence.UnknownOutcomeError{Op: op, Err: err} })
+}
+
+// AfterCommit returns the error of a request whose earlier transaction has committed. Only an unknown outcome says that something may
+// have been written. In a user's transaction, nothing has committed yet.
+func AfterCommit(h *txn.Handle, op string, err error) error {
+	if h.Joined || errors.Is(err, countersign.ErrUnknownOutcome) {
+		return err
+	}
+	return &occurrence.UnknownOutcomeError{Op: op, Err: err}
 }
 
 // Notice wakes those who wait for work in an event store.
@@ -55,11 +65,14 @@ func AssignNumber(added *queuerules.Item, queue int64, last uint64, now time.Tim
 	return schema.NewIDRow(queue, added)
 }
 
-// AfterCommit returns the error of a request whose earlier transaction has committed. Only an unknown outcome says that something may
-// have been written. In a user's transaction, nothing has committed yet.
-func AfterCommit(h *txn.Handle, op string, err error) error {
-	if h.Joined || errors.Is(err, countersign.ErrUnknownOutcome) {
-		return err
+// EndWait is [queuerules.DecideWake] for a job that has got what it has waited for. One that was due for a check is written too,
+// because its stored reason no longer holds.
+func EndWait(i queuerules.Item, now time.Time) (queuerules.Decision, error) {
+	d, err := queuerules.DecideWake(i, now)
+	if err == nil && jobwait.Wait(d.Item.WaitReason).OutlastsDueTime() {
+		d.Item.WaitReason = ""
+		d.Item.WaitsFor = ""
+		d.Writes = true
 	}
-	return &occurrence.UnknownOutcomeError{Op: op, Err: err}
+	return d, err
 }

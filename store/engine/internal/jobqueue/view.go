@@ -4,11 +4,13 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // A View is what a process knows of the triggers in some queues. It never changes once it was read.
@@ -34,6 +36,69 @@ func (v View) OnlyQueue(scope countersign.Scope) int64 {
 		}
 	}
 	return 0
+}
+
+// Views has the last view of each scope. Claims and ticks share them. The zero value is empty.
+type Views struct{ caches PerScope[ViewCache] }
+
+// Of returns the cache of a scope.
+func (v *Views) Of(scope countersign.Scope) *ViewCache {
+	return v.caches.Of(scope, func() *ViewCache { return &ViewCache{scope: scope} })
+}
+
+// A ViewCache has the view of a scope that was read last. It can be outdated: [ViewCache.ReadSmall] checks it.
+type ViewCache struct {
+	scope countersign.Scope
+
+	mu   sync.Mutex
+	view View
+}
+
+// ReadSmall returns the queues and triggers of a scope. In the same query it reads what else the caller wants to know of
+// them: add gets the view of the last time, and returns the reads. If that view was outdated, it reads again.
+//
+// If the result is large, it is incomplete, and the caller's reads don't count.
+func (c *ViewCache) ReadSmall(ctx context.Context, db driver.Reader, add func(View) []*driver.Read) (View, error) {
+	known := c.Last()
+	if known.IsLarge() && !isEventStore(c.scope) {
+		queue := FindQueues(c.scope) // it can have been dropped, and have another key now
+		if err := db.Read(ctx, &queue.Read); err != nil {
+			return View{}, err
+		}
+		if !maps.Equal(ScopesByKey(queue), known.Scopes) {
+			known = View{}
+		}
+	}
+	for !known.IsLarge() {
+		queues := FindQueues(c.scope)
+		queues.Limit = SmallScope + 1
+		triggers := findTriggersOf(known.Scopes)
+		triggers.Limit = SmallScope + 1
+		if err := db.Read(ctx, append([]*driver.Read{&queues.Read, &triggers.Read}, add(known)...)...); err != nil {
+			return View{}, err
+		}
+		found := View{ScopesByKey(queues), triggers.Rows()}
+		isSame := found.hasSameKeys(known)
+		known = found
+		if isSame {
+			break
+		}
+	}
+	c.keep(known) // also if a transaction rolls back: the next call checks it
+	return known, nil
+}
+
+// Last returns the view that was read last, or an empty one.
+func (c *ViewCache) Last() View {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.view
+}
+
+func (c *ViewCache) keep(view View) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.view = view
 }
 
 func (v View) hasSameKeys(other View) bool {
@@ -110,40 +175,6 @@ func readTriggers(ctx context.Context, db driver.Reader, scopes map[int64]counte
 	return View{scopes, triggers.Rows()}, nil
 }
 
-// ReadSmall returns the queues and triggers of a scope. In the same query it reads what else the caller wants to know of
-// them: add gets the view of the last time, and returns the reads. If that view was outdated, it reads again.
-//
-// If the result is large, it is incomplete, and the caller's reads don't count.
-func (c *ViewCache) ReadSmall(ctx context.Context, db driver.Reader, add func(View) []*driver.Read) (View, error) {
-	known := c.Last()
-	if known.IsLarge() && !isEventStore(c.scope) {
-		queue := FindQueues(c.scope) // it can have been dropped, and have another key now
-		if err := db.Read(ctx, &queue.Read); err != nil {
-			return View{}, err
-		}
-		if !maps.Equal(ScopesByKey(queue), known.Scopes) {
-			known = View{}
-		}
-	}
-	for !known.IsLarge() {
-		queues := FindQueues(c.scope)
-		queues.Limit = SmallScope + 1
-		triggers := findTriggersOf(known.Scopes)
-		triggers.Limit = SmallScope + 1
-		if err := db.Read(ctx, append([]*driver.Read{&queues.Read, &triggers.Read}, add(known)...)...); err != nil {
-			return View{}, err
-		}
-		found := View{ScopesByKey(queues), triggers.Rows()}
-		isSame := found.hasSameKeys(known)
-		known = found
-		if isSame {
-			break
-		}
-	}
-	c.keep(known) // also if a transaction rolls back: the next call checks it
-	return known, nil
-}
-
 // ReadView returns those of the triggers that exist in the scope.
 func ReadView(ctx context.Context, db driver.Reader, scope countersign.Scope, keys []schema.QueueTriggerKey) (View, error) {
 	triggers := table.Find(QueueTriggerByID)
@@ -183,4 +214,29 @@ func ScopesOf(ctx context.Context, db driver.Reader, scope countersign.Scope, ke
 	scopes := ScopesByKey(queues)
 	maps.DeleteFunc(scopes, func(_ int64, queue countersign.Scope) bool { return !Covers(scope, queue) })
 	return scopes, nil
+}
+
+// MaxScopes bounds the memory of programs whose scopes keep changing.
+const MaxScopes = 10_000
+
+// PerScope has what a process remembers of each scope that it polls. It forgets everything when it is full. The zero value is empty.
+type PerScope[T any] struct {
+	mu     sync.Mutex
+	states map[countersign.Scope]*T
+}
+
+// Of returns the state of a scope, and creates it if there is none.
+func (s *PerScope[T]) Of(scope countersign.Scope, create func() *T) *T {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	state := s.states[scope]
+	if state != nil {
+		return state
+	}
+	if len(s.states) >= MaxScopes {
+		clear(s.states)
+	}
+	state = create()
+	txn.Put(&s.states, scope, state)
+	return state
 }

@@ -1,10 +1,44 @@
 package maintenance
 
 import (
+	"math"
 	"sync"
 	"time"
 
+	"github.com/countersign/countersign/internal/clockjump"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/limits"
+)
+
+// A Task says when the steps of a sweep or a repair are due.
+type Task struct {
+	delay    time.Duration // before the first step of a process
+	interval time.Duration // from the end of a round to the next step
+	isEager  bool          // the first round has no pauses while there is nothing else to do
+}
+
+const never = time.Duration(math.MaxInt64)
+
+var (
+	// giveUps finds the quarantined jobs that still need their compensation.
+	giveUps = Task{interval: time.Minute, isEager: true}
+
+	// definitions applies the options that a deployment has changed to idle queues.
+	definitions = Task{delay: time.Second, interval: never, isEager: true}
+
+	// unusedKeys deletes the keys of named limits that have had no job for a while.
+	unusedKeys = Task{delay: time.Second, interval: limits.KeptFor / 2}
+
+	// lateTimes looks for jobs that were written while the clock was ahead. A process that ends within the delay could not wait for
+	// their repair, so it reads nothing.
+	lateTimes = Task{delay: occurrence.MaxLease, interval: 24 * time.Hour}
+
+	// Schedules looks at all schedules of a large scope.
+	Schedules = Task{interval: time.Minute, isEager: true}
+
+	// clockRepair corrects the times of jobs or of the outbox. It has no pauses, and runs only on demand: see [ClockRepair].
+	clockRepair = Task{}
 )
 
 // A Pacer spaces the steps of one task, and keeps them from overlapping. So it also guards the task's position. Its zero value is ready.
@@ -72,4 +106,33 @@ func (p *Pacer) isPaused() bool {
 	}
 	defer p.mu.Unlock()
 	return time.Since(p.pace.Ended) < p.pace.Pause
+}
+
+// A ClockRepair paces the correction of times that were written while the store's clock was ahead. It costs nothing until its watch
+// sees the time go back, or is told of such a time. Then it waits until each live lease must have been renewed, and makes one round.
+// Its zero value is ready.
+type ClockRepair struct {
+	clockjump.Watch
+
+	pacer Pacer
+	round time.Time // when the jump was noticed whose round is under way
+}
+
+// Run calls step if a repair is due. since is when the jump was noticed. If isFirst, the step must begin its round anew.
+func (r *ClockRepair) Run(longestLease time.Duration, step func(since time.Time, isFirst bool) (isRoundOver bool, err error)) error {
+	since, isDue := r.Due(longestLease)
+	if !isDue {
+		return nil
+	}
+	_, err := r.pacer.Run(clockRepair, Moment{IsUrgent: true}, func() (bool, error) {
+		isFirst := !r.round.Equal(since)
+		r.round = since
+		isRoundOver, err := step(since, isFirst)
+		if err == nil && isRoundOver {
+			r.Done(since)
+			r.round = time.Time{}
+		}
+		return isRoundOver, err
+	})
+	return err
 }

@@ -49,16 +49,6 @@ type busyJobs struct {
 	nextAt   time.Time                           // no wait begins before it
 }
 
-// transact runs the transaction of a claim, and lets it wait for a busy job first if that is due.
-func transact(ctx context.Context, b *busyJobs, db driver.Driver, c *claim, body func(context.Context, driver.Tx) error) error {
-	if job, patience := chooseBusyJob(b, c); patience > 0 {
-		if hasRun, err := b.runAfterWait(ctx, db, job, patience, body); hasRun {
-			return err
-		}
-	}
-	return jobqueue.Change(ctx, db, "claim", body)
-}
-
 // chooseBusyJob returns a random job for the claim to wait for, and for how long. The time is 0 if it is not to wait.
 func chooseBusyJob(b *busyJobs, c *claim) (jobqueue.JobKey, time.Duration) {
 	b.mu.Lock()

@@ -1,12 +1,9 @@
 package lease
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/countersign/countersign/store/engine/internal/claims/search"
-
-	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -58,47 +55,4 @@ func (c *claim) useTurn(t *claimTrigger, priority int) {
 
 func (c *claim) hasSeveralQueues() bool {
 	return c.lines != nil || c.triggers[0].Queue != c.triggers[len(c.triggers)-1].Queue
-}
-
-// A reach says how far the picks of a round have come in each queue, at the priority of the last pick.
-type reach struct {
-	picks  []queuerules.Pick
-	final  queuerules.Pick
-	turns  map[int64]uint64               // by queue, as the rule has seen them
-	counts map[int64]int                  // of the picks with that priority
-	last   map[int64]queuerules.Candidate // of these picks
-}
-
-func (c *claim) reachOf(picks []queuerules.Pick) (r reach) {
-	if len(picks) == 0 {
-		return r
-	}
-	r = reach{picks, picks[len(picks)-1], map[int64]uint64{}, map[int64]int{}, map[int64]queuerules.Candidate{}}
-	r.turns[r.final.Lane.Queue] = r.final.Lane.Turn
-	for _, t := range c.triggers {
-		r.turns[t.lane.Queue] = max(r.turns[t.lane.Queue], t.lane.Turn)
-	}
-	for _, p := range picks {
-		if p.Priority == r.final.Priority {
-			r.last[p.Lane.Queue] = p.Candidate
-			if !p.Quarantine {
-				r.counts[p.Lane.Queue]++
-			}
-		}
-	}
-	return r
-}
-
-// goesBeyond reports whether a job that comes right after this one in its queue could have been picked.
-func (r reach) goesBeyond(queue int64, job queuerules.Candidate) bool {
-	if job.Priority != r.final.Priority {
-		return job.Priority > r.final.Priority
-	}
-	finalQueue := r.final.Lane.Queue
-	turns := r.counts[finalQueue] // that the queue was offered
-	if cmp.Or(cmp.Compare(r.turns[queue], r.turns[finalQueue]), cmp.Compare(queue, finalQueue)) > 0 {
-		turns--
-	}
-	last, hasPick := r.last[queue]
-	return r.counts[queue] < turns || (hasPick && job.Compare(last) < 0)
 }

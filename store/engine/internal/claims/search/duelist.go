@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"strings"
 	"sync"
 
 	queuerules "github.com/countersign/countersign/occurrence/rules"
@@ -24,6 +25,30 @@ type DueList struct {
 	byKey    map[Line]*listedQueue
 	triggers map[schema.QueueTriggerKey]ListedTrigger
 	lastTurn uint64 // the greatest turn that a queue has had in this list
+}
+
+// A Line is the triggers of a queue that have the same named limits. It is what has a turn, so without limits that is the queue. With one
+// turn for all its kinds, a queue that keeps getting other jobs would always be the last to ask for a scarce limit, and never get it.
+// Within a line that has limits, the kinds are served round-robin by the same stored turns.
+type Line struct {
+	Queue  int64
+	limits string // see [limits.Seen.NamesOf]
+}
+
+// LineOf returns the line of a trigger.
+func LineOf(seen limits.Seen, key schema.QueueTriggerKey) Line {
+	return Line{key.Queue, seen.NamesOf(key.Trigger)}
+}
+
+// Compare orders lines by their queues and limits.
+func (l Line) Compare(other Line) int {
+	return cmp.Or(cmp.Compare(l.Queue, other.Queue), cmp.Compare(l.limits, other.limits))
+}
+
+// sharesLimitWith reports whether two lines have a limit in common.
+func (l Line) sharesLimitWith(other Line) bool {
+	names := strings.Split(other.limits, "\x00")
+	return l.limits != "" && slices.ContainsFunc(strings.Split(l.limits, "\x00"), func(name string) bool { return slices.Contains(names, name) })
 }
 
 // A ListedTrigger is an entry of a [DueList].
@@ -56,64 +81,10 @@ type listedQueue struct {
 // turn is since when the queue waits: since it was served last, or since its first job was recorded.
 func (q *listedQueue) turn() uint64 { return max(q.served, q.triggers[0].waitsSince()) }
 
-// rivalOf returns the first trigger of another kind that waits for the same named limits.
-func (q *listedQueue) rivalOf(t ListedTrigger) (rival ListedTrigger, ok bool) {
-	if q.key.limits == "" {
-		return rival, false
-	}
-	for _, other := range q.triggers {
-		if limits.KindOf(other.Key.Trigger) != limits.KindOf(t.Key.Trigger) {
-			return other, true
-		}
-	}
-	return rival, false
-}
-
 func (q *listedQueue) priority() int { return q.triggers[0].Head.Priority }
 
 func compareQueues(a, b *listedQueue) int {
 	return cmp.Or(cmp.Compare(b.priority(), a.priority()), cmp.Compare(a.turn(), b.turn()), a.key.Compare(b.key))
-}
-
-// change calls edit for a queue, which may have no triggers before or afterwards, and keeps the queues sorted. The caller holds mu.
-func (l *DueList) change(key Line, edit func(*listedQueue)) {
-	q := l.byKey[key]
-	if q == nil {
-		q = &listedQueue{key: key}
-	} else {
-		i, _ := slices.BinarySearchFunc(l.queues, q, compareQueues)
-		l.queues = slices.Delete(l.queues, i, i+1)
-	}
-	edit(q)
-	if len(q.triggers) == 0 {
-		delete(l.byKey, key)
-		return
-	}
-	i, _ := slices.BinarySearchFunc(l.queues, q, compareQueues)
-	l.queues = slices.Insert(l.queues, i, q)
-	txn.Put(&l.byKey, key, q)
-	l.lastTurn = max(l.lastTurn, q.turn())
-}
-
-// unlist takes a trigger out of its queue, if it is there. The caller is the edit of a change.
-func (l *DueList) unlist(q *listedQueue, key schema.QueueTriggerKey) {
-	if old, ok := l.triggers[key]; ok {
-		i, _ := slices.BinarySearchFunc(q.triggers, old, compareTriggers)
-		q.triggers = slices.Delete(q.triggers, i, i+1)
-		delete(l.triggers, key)
-	}
-}
-
-func (l *DueList) setLocked(t ListedTrigger) {
-	if old, ok := l.triggers[t.Key]; ok && old.line() != t.line() {
-		l.change(old.line(), func(q *listedQueue) { l.unlist(q, t.Key) })
-	}
-	l.change(t.line(), func(q *listedQueue) {
-		l.unlist(q, t.Key)
-		i, _ := slices.BinarySearchFunc(q.triggers, t, compareTriggers)
-		q.triggers = slices.Insert(q.triggers, i, t)
-		txn.Put(&l.triggers, t.Key, t)
-	})
 }
 
 // Set adds a trigger, or corrects its entry. served is the turn in its row.
@@ -158,6 +129,47 @@ func (l *DueList) NoteServed(queue Line, turn uint64) {
 	}
 }
 
+func (l *DueList) setLocked(t ListedTrigger) {
+	if old, ok := l.triggers[t.Key]; ok && old.line() != t.line() {
+		l.change(old.line(), func(q *listedQueue) { l.unlist(q, t.Key) })
+	}
+	l.change(t.line(), func(q *listedQueue) {
+		l.unlist(q, t.Key)
+		i, _ := slices.BinarySearchFunc(q.triggers, t, compareTriggers)
+		q.triggers = slices.Insert(q.triggers, i, t)
+		txn.Put(&l.triggers, t.Key, t)
+	})
+}
+
+// change calls edit for a queue, which may have no triggers before or afterwards, and keeps the queues sorted. The caller holds mu.
+func (l *DueList) change(key Line, edit func(*listedQueue)) {
+	q := l.byKey[key]
+	if q == nil {
+		q = &listedQueue{key: key}
+	} else {
+		i, _ := slices.BinarySearchFunc(l.queues, q, compareQueues)
+		l.queues = slices.Delete(l.queues, i, i+1)
+	}
+	edit(q)
+	if len(q.triggers) == 0 {
+		delete(l.byKey, key)
+		return
+	}
+	i, _ := slices.BinarySearchFunc(l.queues, q, compareQueues)
+	l.queues = slices.Insert(l.queues, i, q)
+	txn.Put(&l.byKey, key, q)
+	l.lastTurn = max(l.lastTurn, q.turn())
+}
+
+// unlist takes a trigger out of its queue, if it is there. The caller is the edit of a change.
+func (l *DueList) unlist(q *listedQueue, key schema.QueueTriggerKey) {
+	if old, ok := l.triggers[key]; ok {
+		i, _ := slices.BinarySearchFunc(q.triggers, old, compareTriggers)
+		q.triggers = slices.Delete(q.triggers, i, i+1)
+		delete(l.triggers, key)
+	}
+}
+
 func (l *DueList) len() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -193,18 +205,15 @@ type Standing struct {
 	LinesRotate bool // see [DueList.rotates]
 }
 
-// rotates reports whether several queues wait, or several kinds for one named limit. The caller holds mu.
-func (l *DueList) rotates() bool {
-	for i, q := range l.queues {
-		_, hasRival := q.rivalOf(q.triggers[0])
-		competes := func(other *listedQueue) bool {
-			return other.key.Queue != q.key.Queue || q.key.sharesLimitWith(other.key)
-		}
-		if hasRival || slices.ContainsFunc(l.queues[:i], competes) {
-			return true
-		}
+// first returns the first n triggers, in the order in which [queuerules.DecideClaim] would pick their heads if they had no other jobs.
+// If each of them can give a job, the first n picks among all jobs are theirs.
+func (l *DueList) first(n int) (ranked []RankedTrigger) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for i := range min(n, len(l.queues)) {
+		ranked = l.rank(ranked, i, n)
 	}
-	return false
+	return firstOf(ranked, n)
 }
 
 // rank appends the first n triggers of the queue at an index. The caller holds mu.
@@ -233,17 +242,6 @@ func (l *DueList) rank(ranked []RankedTrigger, index, n int) []RankedTrigger {
 	return ranked
 }
 
-// first returns the first n triggers, in the order in which [queuerules.DecideClaim] would pick their heads if they had no other jobs.
-// If each of them can give a job, the first n picks among all jobs are theirs.
-func (l *DueList) first(n int) (ranked []RankedTrigger) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for i := range min(n, len(l.queues)) {
-		ranked = l.rank(ranked, i, n)
-	}
-	return firstOf(ranked, n)
-}
-
 // firstOf returns the first n of the triggers of several lines.
 func firstOf(ranked []RankedTrigger, n int) []RankedTrigger {
 	slices.SortStableFunc(ranked, func(a, b RankedTrigger) int {
@@ -252,35 +250,29 @@ func firstOf(ranked []RankedTrigger, n int) []RankedTrigger {
 	return ranked[:min(n, len(ranked))]
 }
 
-// firstByQueue returns the first n triggers of each of the first queues. These queues all have the highest priority.
-//
-// The later lines of a queue go with its first one. But a line keeps its own place if another queue is ahead of it at a named limit.
-// Otherwise any other job of a tenant, such as an urgent one, would win it that limit out of turn.
-func (l *DueList) firstByQueue(queues, n int) (ranked [][]RankedTrigger) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	positions := map[int64]int{} // in ranked
-	fronts := limitFronts{}
-	for i, line := range l.queues {
-		isBehindOthers := fronts.join(line.key)
-		if at, ok := positions[line.key.Queue]; ok && !isBehindOthers {
-			ranked[at] = firstOf(l.rank(ranked[at], i, n), n)
-		} else if len(ranked) < queues && line.priority() == l.queues[0].priority() {
-			positions[line.key.Queue] = len(ranked)
-			ranked = append(ranked, l.rank(nil, i, n))
+// rotates reports whether several queues wait, or several kinds for one named limit. The caller holds mu.
+func (l *DueList) rotates() bool {
+	for i, q := range l.queues {
+		_, hasRival := q.rivalOf(q.triggers[0])
+		competes := func(other *listedQueue) bool {
+			return other.key.Queue != q.key.Queue || q.key.sharesLimitWith(other.key)
+		}
+		if hasRival || slices.ContainsFunc(l.queues[:i], competes) {
+			return true
 		}
 	}
-	return ranked
+	return false
 }
 
-// highestOutside returns the highest priority that another queue has, or math.MinInt.
-func (l *DueList) highestOutside(queue int64) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, line := range l.queues {
-		if line.key.Queue != queue {
-			return line.priority()
+// rivalOf returns the first trigger of another kind that waits for the same named limits.
+func (q *listedQueue) rivalOf(t ListedTrigger) (rival ListedTrigger, ok bool) {
+	if q.key.limits == "" {
+		return rival, false
+	}
+	for _, other := range q.triggers {
+		if limits.KindOf(other.Key.Trigger) != limits.KindOf(t.Key.Trigger) {
+			return other, true
 		}
 	}
-	return math.MinInt
+	return rival, false
 }

@@ -266,17 +266,3 @@ func (s *Search) readTurns(ctx context.Context) error {
 	}
 	return nil
 }
-
-// NoteClaim follows a claim that has leased so many jobs. isHeldBack says that it has filled all named limits that it has met. It
-// returns the list for the claim to correct, or nil in a small scope.
-func (s *State) NoteClaim(req occurrence.ClaimOccurrences, b Batch, jobs int, isHeldBack bool) *DueList {
-	s.updateHints(req.Triggers, func(h *claimHints) { h.times.claimed += jobs })
-	if large := s.hintsOf(listName(req.Triggers, b.fullKinds)).large; large != nil {
-		if !isHeldBack {
-			jobs = 0
-		}
-		large.heldBackAt.Store(int64(jobs))
-		return &large.list
-	}
-	return nil
-}

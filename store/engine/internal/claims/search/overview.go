@@ -7,6 +7,9 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
 // An Overview has the triggers of an event store that have due jobs, whatever their limits.
@@ -44,4 +47,30 @@ func (s *Search) hasProbedAll() bool {
 		return false
 	}
 	return !slices.ContainsFunc(s.list.first(s.list.len()), func(t RankedTrigger) bool { return s.probed[t.Key] == nil })
+}
+
+// FindDue returns the triggers of a view that have due jobs, whatever their limits.
+func FindDue(ctx context.Context, db driver.Reader, view jobqueue.View, now time.Time) (due []DueTrigger, _ error) {
+	read := findHeads(view.Triggers, shortcut{})
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	found, err := completeHeads(ctx, db, read, shortcut{})
+	if err != nil {
+		return nil, err
+	}
+	heads := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
+	for _, row := range found {
+		if row.IsDue(now) {
+			heads[row.QueueTrigger()] = append(heads[row.QueueTrigger()], row)
+		}
+	}
+	for _, row := range view.Triggers {
+		if heads[row.Key()] != nil {
+			t := DueTrigger{QueueTriggerRow: row, Scope: view.Scopes[row.Queue]}
+			t.setHeads(heads[row.Key()])
+			due = append(due, t)
+		}
+	}
+	return due, nil
 }

@@ -17,10 +17,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var latestLeases = table.With(jobqueue.DueIndex, table.Reversed, table.Show("queue_key number trigger_id phase at"))
-
-var firstInPhase = table.With(jobqueue.DueAfter, table.Show("queue_key number trigger_id phase at attempt priority acts event_store wake_at limit_key due_at order_key"))
-
 // A DueTrigger is a trigger in a queue that had something to claim when it was probed.
 type DueTrigger struct {
 	schema.QueueTriggerRow
@@ -38,40 +34,32 @@ type DueTrigger struct {
 	Standing // of its queue; zero until the trigger is in a batch
 }
 
-// setHeads takes the first job of each section that has a due one.
-func (t *DueTrigger) setHeads(heads []schema.OccurrenceRow) {
-	for _, head := range heads {
-		t.AddSections(head.Section())
-		switch head.Section() {
-		case schema.RequeuedSection:
-			t.firstRequeued = head
-		case schema.ReadySection:
-			t.firstReady = head
-		default:
-			t.firstTimed = append(t.firstTimed, head)
-		}
-		if head.Phase == schema.Delayed { // another claim can move it
-			head.SetReady(t.Scope.EventStore, false)
-			t.AddSections(head.Section())
+// A probe is the reads that tell whether triggers are due.
+type probe struct {
+	heads  *table.Read[schema.OccurrenceRow] // the first job in each unfinished phase
+	leases *table.Read[schema.OccurrenceRow] // of the triggers that may be at their limit
+
+	shortcut shortcut // that it takes, or zero
+}
+
+var latestLeases = table.With(jobqueue.DueIndex, table.Reversed, table.Show("queue_key number trigger_id phase at"))
+
+var firstInPhase = table.With(jobqueue.DueAfter, table.Show("queue_key number trigger_id phase at attempt priority acts event_store wake_at limit_key due_at order_key"))
+
+func (s *Search) newProbe(view jobqueue.View, sc shortcut) probe {
+	wanted := slices.DeleteFunc(slices.Clone(view.Triggers), func(t schema.QueueTriggerRow) bool {
+		return !WantsTrigger(s.request, t.Trigger)
+	})
+	p := probe{heads: findHeads(wanted, sc), leases: table.Find(latestLeases), shortcut: sc}
+	for _, t := range wanted {
+		// A worker that polls a trigger at its limit needs no transaction to learn that.
+		limit := queuerules.WithDefaults(t.Settings).LiveLeases
+		if s.request.Wait > 0 && t.Leases >= limit && !t.IsUnlimited() && sc.bounds == nil {
+			p.leases.Limit = max(p.leases.Limit, limit)
+			p.leases.Add(t.In(schema.Leased))
 		}
 	}
-}
-
-// Heads returns what setHeads was given.
-func (t *DueTrigger) Heads() []schema.OccurrenceRow {
-	heads := append([]schema.OccurrenceRow{t.firstRequeued, t.firstReady}, t.firstTimed...)
-	return slices.DeleteFunc(heads, func(job schema.OccurrenceRow) bool { return job.Number == 0 })
-}
-
-// AddSections leaves the copies of the trigger as they are, and so does dropSection.
-func (t *DueTrigger) AddSections(more ...schema.Section) {
-	t.Sections = slices.Concat(t.Sections, more)
-	slices.Sort(t.Sections)
-	t.Sections = slices.Compact(t.Sections)
-}
-
-func (t *DueTrigger) dropSection(section schema.Section) {
-	t.Sections = slices.DeleteFunc(slices.Clone(t.Sections), func(s schema.Section) bool { return s == section })
+	return p
 }
 
 // WantsTrigger reports whether a claim takes the jobs of a trigger.
@@ -80,23 +68,6 @@ func WantsTrigger(req occurrence.ClaimOccurrences, trigger string) bool {
 		return !jobstep.IsFlow(trigger) // only its own handler can run a flow
 	}
 	return slices.Contains(req.Triggers, trigger)
-}
-
-// SettingsOf returns the limits of a trigger for claims. A flow is never quarantined: its worker holds one that keeps crashing.
-func SettingsOf(t schema.QueueTriggerRow) occurrence.Settings {
-	settings := queuerules.WithDefaults(t.Settings)
-	if jobstep.IsFlow(t.Trigger) {
-		settings.AttemptLimit = math.MaxInt
-	}
-	return settings
-}
-
-// A probe is the reads that tell whether triggers are due.
-type probe struct {
-	heads  *table.Read[schema.OccurrenceRow] // the first job in each unfinished phase
-	leases *table.Read[schema.OccurrenceRow] // of the triggers that may be at their limit
-
-	shortcut shortcut // that it takes, or zero
 }
 
 // findHeads returns the read for the first job of some triggers in each unfinished phase. Pass it to completeHeads.
@@ -131,48 +102,6 @@ func completeHeads(ctx context.Context, db driver.Reader, found *table.Read[sche
 	}
 	err := db.Read(ctx, &hidden.Read)
 	return append(heads, hidden.Rows()...), err
-}
-
-// FindDue returns the triggers of a view that have due jobs, whatever their limits.
-func FindDue(ctx context.Context, db driver.Reader, view jobqueue.View, now time.Time) (due []DueTrigger, _ error) {
-	read := findHeads(view.Triggers, shortcut{})
-	if err := db.Read(ctx, &read.Read); err != nil {
-		return nil, err
-	}
-	found, err := completeHeads(ctx, db, read, shortcut{})
-	if err != nil {
-		return nil, err
-	}
-	heads := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
-	for _, row := range found {
-		if row.IsDue(now) {
-			heads[row.QueueTrigger()] = append(heads[row.QueueTrigger()], row)
-		}
-	}
-	for _, row := range view.Triggers {
-		if heads[row.Key()] != nil {
-			t := DueTrigger{QueueTriggerRow: row, Scope: view.Scopes[row.Queue]}
-			t.setHeads(heads[row.Key()])
-			due = append(due, t)
-		}
-	}
-	return due, nil
-}
-
-func (s *Search) newProbe(view jobqueue.View, sc shortcut) probe {
-	wanted := slices.DeleteFunc(slices.Clone(view.Triggers), func(t schema.QueueTriggerRow) bool {
-		return !WantsTrigger(s.request, t.Trigger)
-	})
-	p := probe{heads: findHeads(wanted, sc), leases: table.Find(latestLeases), shortcut: sc}
-	for _, t := range wanted {
-		// A worker that polls a trigger at its limit needs no transaction to learn that.
-		limit := queuerules.WithDefaults(t.Settings).LiveLeases
-		if s.request.Wait > 0 && t.Leases >= limit && !t.IsUnlimited() && sc.bounds == nil {
-			p.leases.Limit = max(p.leases.Limit, limit)
-			p.leases.Add(t.In(schema.Leased))
-		}
-	}
-	return p
 }
 
 // noteProbe corrects the list by the results of a probe: only the triggers that are worth a transaction stay. It also lowers s.next.
@@ -239,6 +168,12 @@ func (s *Search) entryOf(job schema.OccurrenceRow) ListedTrigger {
 	return ListedTrigger{Key: key, Limits: s.seen.NamesOf(key.Trigger), Head: head, IsTimed: job.Section() != schema.ReadySection || job.IsInSlot()}
 }
 
+// Compensates reports whether a claim takes the jobs of a trigger as compensations.
+func Compensates(req occurrence.ClaimOccurrences, key schema.QueueTriggerKey) bool {
+	compensated := jobqueue.CompensatedKey(key)
+	return compensated != key && req.Definitions[compensated.Trigger].GivesUp
+}
+
 // keepFirst merges an entry into that of the same trigger.
 func keepFirst(entries map[schema.QueueTriggerKey]ListedTrigger, t ListedTrigger) {
 	if old, ok := entries[t.Key]; ok {
@@ -250,6 +185,15 @@ func keepFirst(entries map[schema.QueueTriggerKey]ListedTrigger, t ListedTrigger
 	entries[t.Key] = t
 }
 
+// SettingsOf returns the limits of a trigger for claims. A flow is never quarantined: its worker holds one that keeps crashing.
+func SettingsOf(t schema.QueueTriggerRow) occurrence.Settings {
+	settings := queuerules.WithDefaults(t.Settings)
+	if jobstep.IsFlow(t.Trigger) {
+		settings.AttemptLimit = math.MaxInt
+	}
+	return settings
+}
+
 // noteTurns tells the list when the queues of some triggers were served. The turns of other workers' triggers don't count.
 func (s *Search) noteTurns(triggers []schema.QueueTriggerRow) {
 	for _, t := range triggers {
@@ -259,8 +203,87 @@ func (s *Search) noteTurns(triggers []schema.QueueTriggerRow) {
 	}
 }
 
-// Compensates reports whether a claim takes the jobs of a trigger as compensations.
-func Compensates(req occurrence.ClaimOccurrences, key schema.QueueTriggerKey) bool {
-	compensated := jobqueue.CompensatedKey(key)
-	return compensated != key && req.Definitions[compensated.Trigger].GivesUp
+// setHeads takes the first job of each section that has a due one.
+func (t *DueTrigger) setHeads(heads []schema.OccurrenceRow) {
+	for _, head := range heads {
+		t.AddSections(head.Section())
+		switch head.Section() {
+		case schema.RequeuedSection:
+			t.firstRequeued = head
+		case schema.ReadySection:
+			t.firstReady = head
+		default:
+			t.firstTimed = append(t.firstTimed, head)
+		}
+		if head.Phase == schema.Delayed { // another claim can move it
+			head.SetReady(t.Scope.EventStore, false)
+			t.AddSections(head.Section())
+		}
+	}
+}
+
+// Heads returns what setHeads was given.
+func (t *DueTrigger) Heads() []schema.OccurrenceRow {
+	heads := append([]schema.OccurrenceRow{t.firstRequeued, t.firstReady}, t.firstTimed...)
+	return slices.DeleteFunc(heads, func(job schema.OccurrenceRow) bool { return job.Number == 0 })
+}
+
+// AddSections leaves the copies of the trigger as they are, and so does dropSection.
+func (t *DueTrigger) AddSections(more ...schema.Section) {
+	t.Sections = slices.Concat(t.Sections, more)
+	slices.Sort(t.Sections)
+	t.Sections = slices.Compact(t.Sections)
+}
+
+func (t *DueTrigger) dropSection(section schema.Section) {
+	t.Sections = slices.DeleteFunc(slices.Clone(t.Sections), func(s schema.Section) bool { return s == section })
+}
+
+// A duePosition is a position in one phase of the due index.
+type duePosition struct {
+	At     int64
+	number uint64
+}
+
+// LowerBounds say after which position the scans of a trigger begin in each section. Without a bound, they read all of it.
+type LowerBounds map[schema.Section]duePosition
+
+// LookUp returns the look-up for the jobs after the bound.
+func (b LowerBounds) LookUp(t schema.QueueTriggerRow, section schema.Section) schema.OccurrenceRow {
+	row := t.In(section.Phase())
+	row.At = section.Start()
+	if bound, ok := b[section]; ok {
+		row.At = bound.At
+		row.Number = bound.number
+	}
+	return row
+}
+
+// firstSection returns where a probe looks for the first ready job.
+func (b LowerBounds) firstSection() schema.Section {
+	_, hadRequeued := b[schema.RequeuedSection]
+	if _, isBounded := b[schema.ReadySection]; isBounded && !hadRequeued {
+		return schema.ReadySection
+	}
+	return schema.RequeuedSection
+}
+
+// probeTimes has how long the full probes of the claims for the same triggers took.
+type probeTimes struct {
+	claimed int                         // how many jobs these claims have leased
+	fastest time.Duration               // of all; zero before the first
+	recent  [recentProbes]time.Duration // the newest first; zero where there was none yet
+}
+
+func (t *probeTimes) add(took time.Duration) {
+	if t.fastest == 0 || took < t.fastest {
+		t.fastest = took
+	}
+	copy(t.recent[1:], t.recent[:])
+	t.recent[0] = took
+}
+
+// areSlowerThan reports whether all recent probes took much longer.
+func (t *probeTimes) areSlowerThan(other time.Duration) bool {
+	return t.claimed >= shortcutAfterJobs && slices.Min(t.recent[:]) > slowProbe*other
 }

@@ -2,7 +2,6 @@ package search
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -28,35 +27,6 @@ const (
 
 	shortcutAfterJobs = 1_000 // that the process has claimed; fewer can't be the reason for a slow probe
 )
-
-// A duePosition is a position in one phase of the due index.
-type duePosition struct {
-	At     int64
-	number uint64
-}
-
-// LowerBounds say after which position the scans of a trigger begin in each section. Without a bound, they read all of it.
-type LowerBounds map[schema.Section]duePosition
-
-// LookUp returns the look-up for the jobs after the bound.
-func (b LowerBounds) LookUp(t schema.QueueTriggerRow, section schema.Section) schema.OccurrenceRow {
-	row := t.In(section.Phase())
-	row.At = section.Start()
-	if bound, ok := b[section]; ok {
-		row.At = bound.At
-		row.Number = bound.number
-	}
-	return row
-}
-
-// firstSection returns where a probe looks for the first ready job.
-func (b LowerBounds) firstSection() schema.Section {
-	_, hadRequeued := b[schema.RequeuedSection]
-	if _, isBounded := b[schema.ReadySection]; isBounded && !hadRequeued {
-		return schema.ReadySection
-	}
-	return schema.RequeuedSection
-}
 
 // lowerBoundsOf returns the lower bounds of a trigger whose first jobs were these. Leases that are written later end later, so no
 // live one is below its bound. The margin is for transactions that were under way.
@@ -109,26 +79,6 @@ func newShortcut(view jobqueue.View, heads []schema.OccurrenceRow, now time.Time
 		s.bounds[t.Key()] = lowerBoundsOf(byTrigger[t.Key()], now)
 	}
 	return s
-}
-
-// probeTimes has how long the full probes of the claims for the same triggers took.
-type probeTimes struct {
-	claimed int                         // how many jobs these claims have leased
-	fastest time.Duration               // of all; zero before the first
-	recent  [recentProbes]time.Duration // the newest first; zero where there was none yet
-}
-
-func (t *probeTimes) add(took time.Duration) {
-	if t.fastest == 0 || took < t.fastest {
-		t.fastest = took
-	}
-	copy(t.recent[1:], t.recent[:])
-	t.recent[0] = took
-}
-
-// areSlowerThan reports whether all recent probes took much longer.
-func (t *probeTimes) areSlowerThan(other time.Duration) bool {
-	return t.claimed >= shortcutAfterJobs && slices.Min(t.recent[:]) > slowProbe*other
 }
 
 // tryShortcut follows a full probe, and opens a shortcut for the next claims if that pays.

@@ -4,12 +4,12 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"maps"
 	"slices"
-
-	"github.com/countersign/countersign/store/engine/internal/claims/search"
 
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/claims/search"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -341,6 +341,49 @@ func (c *claim) moveLeftovers(ctx context.Context, tx driver.Tx) error {
 	return tx.Write(ctx, moved.Write)
 }
 
-func (t *claimTrigger) waitsForOrderKey(job queuerules.Candidate) bool {
-	return job.OrderKey != "" && (t.lane.LiveKeys[job.OrderKey] || t.lane.FirstOf[job.OrderKey] != job.Number)
+// noteKeys says what has become of the keys that the scans have found.
+func (c *claim) noteKeys() {
+	for _, t := range c.triggers {
+		if t.Scan == nil {
+			continue
+		}
+		if t.Scan.HasExtraKeys() && !t.wasRefused {
+			t.Scan.ForgetIdleSlots(t.slotsWithJobs())
+		}
+		served := slices.DeleteFunc(slices.Clone(t.Scan.Open), func(job schema.OccurrenceRow) bool { return !t.servedSlots[search.SlotOf(job)] })
+		hadChance := t.lane.HasRoom() && !t.wasRefused && len(c.claimed) < c.request.Max && !c.needsMoreTriggers && !c.isFull
+		switch {
+		case len(served) > 0:
+			t.Scan.NoteServed(served)
+		case t.slotsWaitForOrderKeys(): // also if other jobs have filled the claim, as they may do each time
+			t.Scan.NoteBlocked()
+		case hadChance:
+			t.Scan.IsFruitless = true
+		}
+	}
+}
+
+// slotsWithJobs returns the slots that have given a job, or could.
+func (t *claimTrigger) slotsWithJobs() map[schema.Slot]bool {
+	hasJobs := maps.Clone(t.servedSlots)
+	for _, job := range t.lane.Candidates {
+		if !t.waitsForOrderKey(job) {
+			txn.Put(&hasJobs, t.slotOf(job), true)
+		}
+	}
+	return hasJobs
+}
+
+// slotsWaitForOrderKeys reports whether the claim has left candidates in slots, and all of them wait for another job of their order key.
+func (t *claimTrigger) slotsWaitForOrderKeys() (allWait bool) {
+	for _, job := range t.lane.Candidates {
+		if !t.entries[job.Number].IsInSlot() {
+			continue
+		}
+		if !t.waitsForOrderKey(job) {
+			return false
+		}
+		allWait = true
+	}
+	return allWait
 }

@@ -5,8 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign/internal/isolation"
-	"github.com/countersign/countersign/internal/jobhost"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -176,34 +174,6 @@ func (t *claimTrigger) addCancelled(row schema.OccurrenceRow, counted bool) {
 	}
 }
 
-// admit asks whether a candidate may run beside the other jobs of the worker's process, and reserves its slot there.
-func (c *claim) admit(t *claimTrigger, candidate queuerules.Candidate) bool {
-	var admitted bool
-	if c.isIsolated() {
-		admitted = c.admitRemote(schema.JobLease{Queue: t.Queue, Number: candidate.Number}, t.riskOf(candidate))
-	} else {
-		admitted = c.Link.Admit(jobhost.Job{Scope: t.Scope, Number: candidate.Number}, t.riskOf(candidate), c.request.Lease)
-	}
-	if !admitted {
-		t.wasRefused = true
-		c.retryAfter = min(c.retryAfter, jobhost.AskAgain)
-	}
-	return admitted
-}
-
-// riskOf returns the risk of one of the trigger's candidates.
-func (t *claimTrigger) riskOf(candidate queuerules.Candidate) isolation.Risk {
-	if t.entries[candidate.Number].Phase != schema.Leased {
-		return isolation.Ordinary
-	}
-	return isolation.RiskOfTakeover(candidate.Attempt, candidate.Attempt+1 >= t.lane.Settings.AttemptLimit)
-}
-
-// withdrawUnclaimed undoes admit for earlier picks that were not taken, or were rolled back.
-func (c *claim) withdrawUnclaimed() {
-	keep := map[jobhost.Job]bool{}
-	for _, o := range c.claimed {
-		keep[jobhost.Job{Scope: o.Scope, Number: o.Number}] = true
-	}
-	c.Link.Withdraw(keep)
+func (t *claimTrigger) waitsForOrderKey(job queuerules.Candidate) bool {
+	return job.OrderKey != "" && (t.lane.LiveKeys[job.OrderKey] || t.lane.FirstOf[job.OrderKey] != job.Number)
 }

@@ -7,24 +7,15 @@ import (
 
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/claims/search"
 	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // This file has the named limits within a claim's transaction. The claim learns which limits its triggers have in the read that locks
 // them, so a trigger without any costs no round trip. It then locks the limits, and gives the rule the room of each key that a candidate
 // has. Package limits keeps the places.
-
-// findLimitedTriggers returns the read for the limits of the claim's triggers. It has no look-ups if they are known.
-func (c *claim) findLimitedTriggers() *table.Read[schema.LimitedTriggerRow] {
-	names := make([]string, len(c.triggers))
-	for i, t := range c.triggers {
-		names[i] = t.Trigger
-	}
-	return c.book.FindTriggers(names)
-}
 
 // findExpectedLimits returns the reads that lock the limits which the triggers had when the process last saw them. They follow the locks
 // of the triggers in the same round trip. A claim that may find them full first looks at its candidates instead,
@@ -170,4 +161,24 @@ func (c *claim) storeLimits(ctx context.Context, tx driver.Tx) error {
 		}
 	}
 	return c.book.Write(ctx, tx, c.now)
+}
+
+// NoteRoom says whether named limits have held the claim back.
+func (c *claim) noteRoom(state *search.State, hasMetFullLimit bool) {
+	if c.book.IsEmpty() && !hasMetFullLimit {
+		return
+	}
+	hasRoom := len(c.claimed) > 0 && !hasMetFullLimit && !slices.ContainsFunc(c.triggers, (*claimTrigger).isHeldBack)
+	state.NoteRoom(hasRoom)
+	c.mustSearchAgain = c.mustSearchAgain || (c.batch.ExpectsRoom && !hasRoom)
+}
+
+// hasFilledItsLimits reports whether the claim has met named limits, and has left no room in any of them.
+func (c *claim) hasFilledItsLimits() bool {
+	for k := range c.allowances {
+		if c.book.Use(k).Room(c.now) > 0 {
+			return false
+		}
+	}
+	return len(c.allowances) > 0
 }
