@@ -35,7 +35,7 @@ func (c cancellations) Listen() (woken <-chan struct{}, leave func()) {
 // Find implements [jobhost.Cancellations].
 func (c cancellations) Find(ctx context.Context) ([]jobhost.Job, time.Duration, error) {
 	own, pause, err := c.claimer.findCancelled(ctx, stoppingInEventStore, c.claim.Scope, func(row schema.OccurrenceRow) bool {
-		return row.Worker == c.claim.Worker && search.WantsTrigger(c.claim, row.Trigger)
+		return row.Worker == c.claim.Worker && search.WantsKind(c.claim, row.Trigger)
 	})
 	var found []jobhost.Job
 	for _, job := range own {
@@ -87,8 +87,8 @@ type stoppingJob struct {
 	scope countersign.Scope
 }
 
-// findCancelled returns the wanted jobs of a scope, and how long to wait before looking again. If it panics, it finds nothing, and
-// the next claim panics instead.
+// findCancelled returns the wanted jobs of a scope, and how long to wait before looking again. If it panics, it finds
+// nothing, and the next claim panics instead.
 func (cl *Claimer) findCancelled(ctx context.Context, q *table.Query[schema.OccurrenceRow], scope countersign.Scope, isWanted func(schema.OccurrenceRow) bool) ([]stoppingJob, time.Duration, error) {
 	defer cl.panics.Catch()
 	ctx = runner.Urgent(ctx) // the handlers to be stopped may use all connections

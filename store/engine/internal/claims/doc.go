@@ -1,18 +1,24 @@
-// Package claims leases due jobs to workers, and tells a worker which of its jobs were cancelled. The rules are in package occurrence/rules.
+// Package claims leases due jobs to workers, and tells a worker which of its jobs were cancelled. The rules are in
+// package occurrence/rules.
 //
-// A claim takes the due jobs with the highest priority, within the limits of their triggers: the concurrency, the rate, the named limits,
-// and one job at a time for each order key. Within a priority, queues are served round-robin, and so are the kinds that share a named limit
-// and the limit keys of a kind. Idle workers keep polling, so the cost of a claim must follow what it takes. It must not grow with the
-// number of queues, triggers or keys, of finished jobs, or of jobs that wait.
+// To follow a claim of plain jobs, read these files in order. Each begins with its design.
 //
-// # Steps
+//  1. claim.go: poll until there are jobs.
+//  2. search/search.go: find the kinds that have due jobs.
+//  3. lease/leaser.go: run a transaction for each batch of those kinds.
+//  4. lease/claim.go: the transaction, which reads candidates, picks some, and writes their leases.
+//  5. lease/locking.go: how concurrent claims keep within the limits.
 //
-//  1. Package search finds the triggers that come first, without a transaction.
-//  2. Package lease takes their jobs in one. If it gets none, it asks the search for the next triggers.
-//  3. If none is left, package maintenance runs the tasks that are due. Some also run earlier, because a busy worker never gets here.
-//  4. The claim waits for a notice or for the next due time, and begins again, until the request's Wait is over. The claims of remote
-//     workers share that wait: see package longpoll.
+// A job that is leased when it is recorded needs no claim: see intake.go.
 //
-// Within a process, the claims that can wait poll a scope one after another. A worker claims only what it can handle at once, because an
-// idle worker could handle the rest sooner.
+// # Terms
+//
+//   - A scope is what a worker claims from: one queue, or all queues of an event store.
+//   - A kind is a job kind in one queue. Its row, a [schema.QueueTriggerRow], has its settings. The schema and the API
+//     call a kind a trigger.
+//   - The due index orders the jobs of each kind. A section is a range of it: the requeued, ready, delayed or leased
+//     jobs. A head is the first job of a section.
+//   - A key bucket, a [schema.Slot], is the range of the due index that has the ready jobs of one limit key and
+//     priority.
+//   - A slot is a worker's capacity for one job. A limit has room if it lets another job start.
 package claims

@@ -18,14 +18,29 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// intakes are the workers on a handle that take the jobs which it records: see [jobhost.Intake].
+// A job for an idle worker of the same process needs no claim: it is inserted with that worker's lease. An intake is
+// the store's side of such a worker. For the worker's side, see [jobhost.Intake].
+//
+// # Steps
+//
+//  1. A worker's first claim registers its intake ([Claimer.connectIntake]).
+//  2. Package jobs asks for a slot before it inserts a job ([Claimer.Reserve]). It gets one only if the kind had no
+//     limit or pause when its row was last read.
+//  3. That row may have been out of date. So after the commit, one read checks many such jobs ([intake.Check]), and
+//     only then do their handlers start.
+
+// intakes has the workers of one handle that accept jobs as they are recorded. It is safe for concurrent use.
 type intakes struct {
-	mu    sync.Mutex                // is held to change all
-	all   atomic.Pointer[[]*intake] // is replaced as a whole
-	turn  atomic.Uint32             // spreads the jobs over the workers
+	// mu serialises changes of all. Readers take no lock.
+	mu sync.Mutex
+	// all points to the registered intakes. A change replaces the whole slice.
+	all atomic.Pointer[[]*intake]
+	// turn counts the reservations, so that jobs go to the workers round-robin.
+	turn  atomic.Uint32
 	kinds jobqueue.OpenKinds
 }
 
+// list returns the registered intakes. The caller must not change the slice.
 func (all *intakes) list() []*intake {
 	if list := all.all.Load(); list != nil {
 		return *list
@@ -33,6 +48,7 @@ func (all *intakes) list() []*intake {
 	return nil
 }
 
+// change replaces the registered intakes with what edit makes of a copy.
 func (all *intakes) change(edit func([]*intake) []*intake) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -40,16 +56,19 @@ func (all *intakes) change(edit func([]*intake) []*intake) {
 	all.all.Store(&changed)
 }
 
-// An intake implements [jobhost.IntakeStore] for one worker.
+// An intake is the store's side of one worker that accepts jobs as they are recorded. It implements
+// [jobhost.IntakeStore].
 type intake struct {
 	claimer *Claimer
 	worker  jobhost.Intake
 	link    *jobhost.Link
 	claim   occurrence.ClaimOccurrences
-	defined map[string]string // the definitions of claim, as a row has them
+	// defined has the claim's definition of each kind, encoded as in the kind's row.
+	defined map[string]string
 }
 
-// connectIntake returns the intake of a claim's worker, or nil.
+// connectIntake registers the claim's worker for jobs that are leased when they are recorded, unless it is registered
+// already. It returns nil if the worker accepts no such jobs, or the claim runs in a user's transaction.
 func (cl *Claimer) connectIntake(link *jobhost.Link, req occurrence.ClaimOccurrences) jobhost.Intake {
 	worker := link.Slots().Intake
 	if worker == nil || cl.handle.Joined {
@@ -57,8 +76,8 @@ func (cl *Claimer) connectIntake(link *jobhost.Link, req occurrence.ClaimOccurre
 	}
 	worker.Connect(func() jobhost.IntakeStore {
 		in := &intake{claimer: cl, worker: worker, link: link, claim: req, defined: map[string]string{}}
-		for trigger, definition := range req.Definitions {
-			in.defined[trigger] = schema.EncodeDefinition(definition)
+		for kind, definition := range req.Definitions {
+			in.defined[kind] = schema.EncodeDefinition(definition)
 		}
 		cl.intakes.change(func(all []*intake) []*intake { return append(all, in) })
 		return in
@@ -66,14 +85,16 @@ func (cl *Claimer) connectIntake(link *jobhost.Link, req occurrence.ClaimOccurre
 	return worker
 }
 
-// WakeClaims implements [jobhost.IntakeStore].
+// WakeClaims makes this process's workers in the event store poll at once, whether they are idle or pausing between
+// claims. It implements [jobhost.IntakeStore].
 func (in *intake) WakeClaims() {
 	signals := &in.claimer.handle.Shared.Signals
 	signals.Wake(jobqueue.HurryNotice(in.claim.Scope.EventStore))
 	signals.Wake(jobqueue.Notice(in.claim.Scope.EventStore))
 }
 
-// Close implements [jobhost.IntakeStore].
+// Close unregisters the worker, so that no more jobs are leased to it when they are recorded. It implements
+// [jobhost.IntakeStore].
 func (in *intake) Close() {
 	in.claimer.intakes.change(func(all []*intake) []*intake {
 		return slices.DeleteFunc(all, func(other *intake) bool { return other == in })
@@ -86,9 +107,10 @@ type Slot struct {
 	intake *intake
 }
 
-// Reserve finds a worker with a slot for a new job that is due at once. cl can be nil.
-func (cl *Claimer) Reserve(queue countersign.Scope, trigger, id string) (_ Slot, ok bool) {
-	row, isOpen := cl.FindOpen(queue, trigger)
+// Reserve reserves a worker's slot for a new job that is due at once, so that the job can be inserted with its lease.
+// It tries the workers round-robin. ok is false if the kind has limits or no worker is free. cl can be nil.
+func (cl *Claimer) Reserve(queue countersign.Scope, kind, id string) (_ Slot, ok bool) {
+	row, isOpen := cl.FindOpen(queue, kind)
 	if !isOpen {
 		return Slot{}, false
 	}
@@ -111,13 +133,15 @@ func (cl *Claimer) Reserve(queue countersign.Scope, trigger, id string) (_ Slot,
 	return Slot{}, false
 }
 
-// FindOpen returns the row of a trigger that had no limit of any sort when it was read last. cl can be nil.
-func (cl *Claimer) FindOpen(queue countersign.Scope, trigger string) (row schema.QueueTriggerRow, isOpen bool) {
-	row, isOpen = cl.OpenKinds().Find(queue, trigger)
-	return row, isOpen && !cl.cache.limits.Of(queue.EventStore).Has(trigger)
+// FindOpen returns the cached row of a kind. isOpen reports that the kind had no limit or pause when it was last read,
+// so its jobs can be leased as they are recorded. cl can be nil.
+func (cl *Claimer) FindOpen(queue countersign.Scope, kind string) (row schema.QueueTriggerRow, isOpen bool) {
+	row, isOpen = cl.OpenKinds().Find(queue, kind)
+	return row, isOpen && !cl.cache.limits.Of(queue.EventStore).Has(kind)
 }
 
-// OpenKinds returns nil unless a worker on the handle has an intake. cl can be nil.
+// OpenKinds returns the cache of the kinds whose jobs can be leased as they are recorded. It returns nil if no worker
+// on the handle accepts such jobs. cl can be nil.
 func (cl *Claimer) OpenKinds() *jobqueue.OpenKinds {
 	if cl == nil || len(cl.intakes.list()) == 0 {
 		return nil
@@ -125,7 +149,8 @@ func (cl *Claimer) OpenKinds() *jobqueue.OpenKinds {
 	return &cl.intakes.kinds
 }
 
-// takes reports whether the worker's claims would lease a job of the trigger as the row is.
+// takes reports whether a new job of the kind in row can be leased to this worker without a claim: the worker handles
+// the kind, has no newer definition of it, and no limit applies.
 func (in *intake) takes(queue countersign.Scope, row schema.QueueTriggerRow) bool {
 	isHandled := jobqueue.Covers(in.claim.Scope, queue) && slices.Contains(in.claim.Triggers, row.Trigger)
 	isCompensation := jobqueue.CompensatedKey(row.Key()) != row.Key()
@@ -134,33 +159,35 @@ func (in *intake) takes(queue countersign.Scope, row schema.QueueTriggerRow) boo
 	return isHandled && !isCompensation && len(in.claim.Limits[row.Trigger]) == 0 && jobqueue.IsOpen(row) && isCurrent
 }
 
-// Claim returns the request whose lease the job gets.
+// Claim returns the worker's claim request, which has the worker name and the lease duration for the job.
 func (s Slot) Claim() occurrence.ClaimOccurrences { return s.intake.claim }
 
-// Fits reports whether the job can have the lease, by a row of its trigger that was just read.
+// Fits reports whether the job can still be leased to the slot's worker, given a freshly read row of its kind. It also
+// caches that row.
 func (s Slot) Fits(queue countersign.Scope, row schema.QueueTriggerRow) bool {
-	s.intake.claimer.intakes.kinds.Note(queue, row)
+	s.intake.claimer.intakes.kinds.Update(queue, row)
 	return s.intake.takes(queue, row)
 }
 
-// A LeasedJob was inserted with the lease of a [Slot].
+// A LeasedJob is a job that was inserted with a worker's lease, and must pass [intake.Check] before it starts.
 type LeasedJob struct {
 	occurrence.Claimed
 	Queue    int64
 	Priority int
 
-	// IsSure says that the commit has stored the row, so that the first check need not read it. A later one does,
-	// because the job may have been cancelled while it waited.
+	// IsSure reports that the job's row is known to be committed, so the first check need not read it. A later check
+	// does, because the job may have been cancelled while it waited.
 	IsSure bool
 }
 
-// Job implements the interface by which a worker gets the job.
+// Job returns the job as its worker receives it.
 func (j *LeasedJob) Job() *occurrence.Claimed { return &j.Claimed }
 
 func (j *LeasedJob) kind() schema.QueueTriggerKey {
 	return schema.QueueTriggerKey{Queue: j.Queue, Trigger: j.Trigger}
 }
 
+// The queries with which an intake checks a job's lease, and finds the first waiting job of its kind.
 var (
 	leaseOfJob   = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Show("queue_key number trigger_id phase at idempotency_id epoch worker ended_at"))
 	firstWaiting = table.With(jobqueue.DueAfter, table.Show("queue_key number trigger_id phase at priority"))
@@ -168,17 +195,20 @@ var (
 
 var errCheckPanicked = errors.New("engine: the check of leased jobs has panicked")
 
-// Check implements [jobhost.IntakeStore]. Each job is a *[LeasedJob].
+// Check decides for each job that was leased when it was recorded whether it may start. Each job is a *[LeasedJob]. It
+// implements [jobhost.IntakeStore].
 //
-// The read follows the commits. So a limit or a pause that it does not see comes later, and finds these leases as it
-// finds those of any claim.
+// Call it after the jobs have committed. A limit or a pause that its read does not see was then stored later, and finds
+// these leases as it finds those of any claim.
 func (in *intake) Check(ctx context.Context, jobs []any) (verdicts []jobhost.Verdict, err error) {
-	defer in.claimer.panics.Catch() // the next claim panics instead
+	defer in.claimer.panics.Catch() // a panic here is raised by the next claim
 	err = errCheckPanicked          //nolint:wastedassign // it is the result after a panic
 	verdicts, err = in.check(ctx, jobs)
 	return verdicts, err
 }
 
+// check reads the jobs' rows, their kinds and each kind's first waiting jobs in one round trip, and returns a verdict
+// for each job.
 func (in *intake) check(ctx context.Context, jobs []any) ([]jobhost.Verdict, error) {
 	h := in.claimer.handle
 	storeID, err := h.ID.Use(ctx)
@@ -223,7 +253,7 @@ func (in *intake) check(ctx context.Context, jobs []any) ([]jobhost.Verdict, err
 	}
 	for row := range rows.Each {
 		kind := kinds[row.Key()]
-		in.claimer.intakes.kinds.Note(kind.queue, row)
+		in.claimer.intakes.kinds.Update(kind.queue, row)
 		kind.isOpen = in.takes(kind.queue, row) && !hasLimits[row.Trigger]
 	}
 	for row := range heads.Each {
@@ -261,20 +291,20 @@ func (in *intake) check(ctx context.Context, jobs []any) ([]jobhost.Verdict, err
 	return verdicts, nil
 }
 
-// isIn reports whether a row has the job's first lease, also if the job was cancelled since.
+// isIn reports whether row is this job with its first lease, even if the job has been cancelled since.
 func (j *LeasedJob) isIn(row *schema.OccurrenceRow) bool {
 	isSame := row.Trigger == j.Trigger && row.IdempotencyID == j.IdempotencyID && row.Worker == j.Worker
 	return isSame && (row.Phase == schema.Leased && row.Epoch == j.Epoch || row.IsStopping() && row.Epoch == j.Epoch+1)
 }
 
-// A kindState is what a check has found of a trigger in a queue.
+// A kindState is what [intake.Check] has read about one kind: whether it is still free of limits, and which jobs wait.
 type kindState struct {
 	queue   countersign.Scope
 	isOpen  bool
 	waiting []schema.OccurrenceRow // the first ready and the first delayed job, if they are due
 }
 
-// isAhead reports whether a claim could take a waiting job before this one.
+// isAhead reports whether a claim could take one of the kind's waiting jobs before job.
 func (k *kindState) isAhead(job *LeasedJob) bool {
 	for _, first := range k.waiting {
 		isInOrder := first.Section() == schema.ReadySection && !first.IsInSlot()

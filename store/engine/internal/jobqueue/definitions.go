@@ -11,41 +11,48 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// CountAgain is more leases than a trigger can have, so that the next claim counts them. It also shows that no job was claimed
-// since the trigger was configured.
+// A definition is the options that a program's code gives a job kind. Each claim brings its worker's definitions. The
+// kind's row stores the last definition that was applied, and the settings in effect, which ConfigureTrigger and
+// operators can change too. A claim applies a definition only if it differs from the stored one, and then changes only
+// the settings that the code has changed. For the queues of tenants, see [TenantSettings].
+
+// CountAgain is stored as a kind's upper bound of leases to make the next claim count them. It is more than a kind can
+// have. It also shows that no job was claimed since the kind was configured.
 const CountAgain = math.MaxInt32 / 2
 
-// RateLimitRemoved is in the column defined if ConfigureTrigger has removed the rate limit before the first definition.
-// The other columns can't tell that from a limit which was never set. It is no definition.
+// RateLimitRemoved is stored in the column "defined" if ConfigureTrigger has removed a kind's rate limit before its
+// first definition. The other columns can't tell that from a limit that was never set. It does not count as a
+// definition.
 const RateLimitRemoved = `{"NoRateLimit":true}`
 
-// HasDefinition reports whether a definition was ever applied to the row of a trigger.
+// HasDefinition reports whether a definition was ever applied to a kind's row.
 func HasDefinition(row schema.QueueTriggerRow) bool {
 	defined := row.ProgramDefined()
 	return defined != "" && defined != RateLimitRemoved
 }
 
-// LacksDefinition reports whether a claim brings another definition of a trigger than its row has, or must apply it again.
+// LacksDefinition reports whether a claim must apply its definition of a kind to the kind's row: the row has another
+// definition, or an older release has applied this one.
 func LacksDefinition(row schema.QueueTriggerRow, req occurrence.ClaimOccurrences) bool {
 	d, ok := req.Definitions[row.Trigger]
 	return ok && !HasApplied(row, schema.EncodeDefinition(d))
 }
 
-// HasApplied reports whether the settings of a row follow from an encoded definition.
+// HasApplied reports whether a kind's row is up to date with an encoded definition.
 func HasApplied(row schema.QueueTriggerRow, definition string) bool {
 	return row.ProgramDefined() == definition && !WasRedefinedByOlder(row)
 }
 
-// WithDefinition returns the row of a trigger after a claim has applied its definition. What an operator has overridden stays: during
-// a rolling deployment, the old and the new definition are applied by turns.
+// WithDefinition returns a kind's row with the definition d applied. An operator's overrides stay, because during a
+// rolling deployment the old and the new definition are applied alternately.
 func WithDefinition(stored schema.QueueTriggerRow, queue countersign.Scope, d occurrence.Definition, now time.Time) schema.QueueTriggerRow {
 	row := withDefinition(stored, d, IsTenant(queue))
 	row.RateAt = row.Bucket().Fit(now)
 	return row
 }
 
-// WithoutFormerDefault returns the row as it is after a claim by the same code, if its definition has
-// [schema.FormerDefaultConcurrency] only as the default. It returns any other row unchanged.
+// WithoutFormerDefault removes [schema.FormerDefaultConcurrency] from a kind's row whose definition has that limit only
+// as a default, as the next claim by the same code would. It returns any other row unchanged.
 func WithoutFormerDefault(row schema.QueueTriggerRow) schema.QueueTriggerRow {
 	var stored struct{ LiveLeases *int }
 	if !HasDefinition(row) || json.Unmarshal([]byte(row.Defined), &stored) != nil || stored.LiveLeases != nil {
@@ -65,7 +72,7 @@ func withDefinition(stored schema.QueueTriggerRow, d occurrence.Definition, isTe
 		row = WithTenantSettings(row, TenantSettingsOf(before))
 	case HasDefinition(before):
 		row.Settings = redefined(row.Settings, before.Definition(), d)
-	case row.Leases == CountAgain: // the queue was configured before it met the code
+	case row.Leases == CountAgain: // the kind was configured before its first definition arrived
 		row.Settings = completed(row.Settings, d, before.Defined == RateLimitRemoved)
 	default: // its jobs have run without a definition, so the options are new in the code
 		row.Settings = redefined(row.Settings, occurrence.Definition{}, d)
@@ -73,7 +80,7 @@ func withDefinition(stored schema.QueueTriggerRow, d occurrence.Definition, isTe
 	return row.WithOverrides(stored.Overrides(), stored.Settings)
 }
 
-// completed returns the settings of a trigger with the values of a definition for those that were not configured.
+// completed fills the settings that were not configured with the values of the definition d.
 func completed(settings occurrence.Settings, d occurrence.Definition, hasNoRateLimit bool) occurrence.Settings {
 	settings.AttemptLimit = cmp.Or(settings.AttemptLimit, d.AttemptLimit)
 	settings.LiveLeases = cmp.Or(settings.LiveLeases, d.LiveLeases, occurrence.Unlimited)
@@ -83,10 +90,11 @@ func completed(settings occurrence.Settings, d occurrence.Definition, hasNoRateL
 	return settings
 }
 
-// redefined returns the settings of a trigger after its definition has changed. Only what has changed in the code is applied.
+// redefined returns a kind's settings after its definition has changed from before to after. It applies only the
+// options that have changed, so other configured values stay.
 func redefined(settings occurrence.Settings, before, after occurrence.Definition) occurrence.Settings {
-	// The default limit is stored as 0, which leaves jobs with an order key without one. Spelling it out in the code, or
-	// no longer doing so, ends no configured value.
+	// The default attempt limit is stored as 0, which leaves jobs with an order key without a limit. Spelling the
+	// default out in the code, or no longer doing so, does not replace a configured value.
 	isChanged := withDefaultAttempts(after).AttemptLimit != withDefaultAttempts(before).AttemptLimit
 	if isChanged || settings.AttemptLimit == before.AttemptLimit {
 		settings.AttemptLimit = after.AttemptLimit
@@ -98,8 +106,9 @@ func redefined(settings occurrence.Settings, before, after occurrence.Definition
 	return settings
 }
 
-// redefinedConcurrency is [redefined] for the concurrency. A step between the default and the former default ends no
-// configured value, because an upgrade takes that step for code that has not changed, and its owner may take it back.
+// redefinedConcurrency returns a kind's concurrency limit after its definition has changed from before to after. A
+// configured limit survives a change between the default and the former default, because an upgrade makes that change
+// for unchanged code, and may be rolled back.
 func redefinedConcurrency(stored, before, after int) int {
 	isDefault := func(limit int) bool { return limit == 0 || limit == schema.FormerDefaultConcurrency }
 	from, to := cmp.Or(before, occurrence.Unlimited), cmp.Or(after, occurrence.Unlimited)
@@ -110,13 +119,15 @@ func redefinedConcurrency(stored, before, after int) int {
 	return to
 }
 
-// withDefaultAttempts spells out the default, because writing it into the code is no change of its value.
+// withDefaultAttempts replaces an attempt limit of 0 with the default, so that spelling out the default in the code
+// does not count as a change.
 func withDefaultAttempts(d occurrence.Definition) occurrence.Definition {
 	d.AttemptLimit = cmp.Or(d.AttemptLimit, occurrence.DefaultAttemptLimit)
 	return d
 }
 
-// WithSettingsOfCode returns a row that has no overrides as it would be if no value had ever been configured.
+// WithSettingsOfCode resets a kind's settings to those of its definition, as if no value had ever been configured. The
+// row must have no overrides.
 func WithSettingsOfCode(row schema.QueueTriggerRow) schema.QueueTriggerRow {
 	var code occurrence.Definition
 	if HasDefinition(row) {

@@ -30,8 +30,8 @@ type kindInQueue struct {
 	trigger string
 }
 
-// Note takes the row of a trigger that was just read.
-func (k *OpenKinds) Note(queue countersign.Scope, row schema.QueueTriggerRow) {
+// Update caches a kind's freshly read row if the kind is open, and otherwise forgets the kind.
+func (k *OpenKinds) Update(queue countersign.Scope, row schema.QueueTriggerRow) {
 	if k == nil {
 		return
 	}
@@ -59,7 +59,7 @@ func (k *OpenKinds) Find(queue countersign.Scope, trigger string) (row schema.Qu
 	return row, isOpen
 }
 
-// Forget follows a change of settings.
+// Forget empties the cache. Call it after a kind's settings have changed.
 func (k *OpenKinds) Forget() {
 	if k == nil {
 		return

@@ -15,16 +15,17 @@ import (
 //
 // Two rules ensure that every blocked job has an earlier unfinished job with its key:
 //
-//   - A transaction blocks a job only if it has inserted an earlier waiting one, or has locked and written it: see [Touch]. A
-//     running job does not count, because its handler's transaction would fail.
+//   - A transaction blocks a job only if it has inserted an earlier waiting one, or has locked and written it: see
+//     [Touch]. A running job does not count, because its handler's transaction would fail.
 //   - A transaction that ends a job locks the next ready one, and unblocks it.
 
 var lockSuccessor = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id order_key phase", "number", table.Locked, table.Show("queue_key number trigger_id phase at priority order_key limit_key due_at acts"))
 
 var setPriority = table.Setting(&schema.OccurrenceTable.Table, "priority")
 
-// Touch returns a write that leaves locked jobs as they are. A user's transaction whose snapshot is older can't end them afterwards,
-// and so can't overlook the jobs that were blocked behind them. On Postgres, the lock alone would not stop it.
+// Touch returns a write that leaves locked jobs as they are. A user's transaction whose snapshot is older can't end
+// them afterwards, and so can't overlook the jobs that were blocked behind them. On Postgres, the lock alone would not
+// stop it.
 func Touch(locked []schema.OccurrenceRow) driver.Write {
 	return table.Update(schema.OccurrenceTable, setPriority, locked...).Write
 }
@@ -86,9 +87,12 @@ func UnblockSuccessors(ctx context.Context, tx driver.Tx, eventStore string, end
 	return err
 }
 
-// PassOnOrderKeys is [UnblockSuccessors], and reports whether there is any such job.
+// PassOnOrderKeys is [UnblockSuccessors], and also reports whether any of the ended jobs has a ready job behind it.
 func PassOnOrderKeys(ctx context.Context, tx driver.Tx, eventStore string, ended []schema.OccurrenceRow) (hasSuccessors bool, err error) {
 	slices.SortFunc(ended, ComparePlaces)
+	if !slices.ContainsFunc(ended, func(row schema.OccurrenceRow) bool { return row.OrderKey != "" }) {
+		return false, nil
+	}
 	successors := table.Find(lockSuccessor)
 	successors.Limit = 1
 	successors.Eager = true // records with its unique key can lock it all the time
@@ -97,9 +101,6 @@ func PassOnOrderKeys(ctx context.Context, tx driver.Tx, eventStore string, ended
 			row.Phase = schema.Ready
 			successors.Add(row)
 		}
-	}
-	if successors.LookUps.Len() == 0 {
-		return false, nil
 	}
 	if err := tx.Read(ctx, &successors.Read); err != nil {
 		return false, err

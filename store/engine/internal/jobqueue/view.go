@@ -13,17 +13,22 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A View is what a process knows of the triggers in some queues. It never changes once it was read.
+// Before a poll can look for due jobs, it must know the queues and kinds of its scope: the view. To save that round
+// trip, a process caches the last view of each scope. The cached view only says what to read, and the same round trip
+// checks it: see [ViewCache.ReadSmall].
+
+// A View is a snapshot of some queues, and of the rows of their job kinds. It never changes once it was read.
 type View struct {
-	Scopes   map[int64]countersign.Scope // of the queues
+	// Scopes has the scope of each queue, by the queue's key.
+	Scopes   map[int64]countersign.Scope
 	Triggers []schema.QueueTriggerRow
 }
 
-// SmallScope is how many triggers, queues or schedules a scope can have and still be polled by a look at each of them. That takes
-// one read. Larger scopes are polled through the wake indexes.
+// SmallScope is how many kinds, queues or schedules a scope can have and still be polled by reading each of them, which
+// takes one round trip. Larger scopes are polled through the wake indexes.
 const SmallScope = 32
 
-// IsLarge reports whether the scope has more queues or triggers than [SmallScope].
+// IsLarge reports whether the view has more than [SmallScope] queues or kinds.
 func (v View) IsLarge() bool {
 	return len(v.Scopes) > SmallScope || len(v.Triggers) > SmallScope
 }
@@ -38,10 +43,10 @@ func (v View) OnlyQueue(scope countersign.Scope) int64 {
 	return 0
 }
 
-// Views has the last view of each scope. Claims and ticks share them. The zero value is empty.
+// Views caches the last [View] of each scope. Claims and the ticks of schedules share it. The zero value is empty.
 type Views struct{ caches PerScope[ViewCache] }
 
-// Of returns the cache of a scope.
+// Of returns the view cache of a scope, and creates it on first use.
 func (v *Views) Of(scope countersign.Scope) *ViewCache {
 	return v.caches.Of(scope, func() *ViewCache { return &ViewCache{scope: scope} })
 }
@@ -54,14 +59,15 @@ type ViewCache struct {
 	view View
 }
 
-// ReadSmall returns the queues and triggers of a scope. In the same query it reads what else the caller wants to know of
-// them: add gets the view of the last time, and returns the reads. If that view was outdated, it reads again.
+// ReadSmall returns the current queues and kinds of a scope, and runs the caller's reads in the same round trip. add
+// receives the cached view, and returns those reads. If that view turns out to be out of date, ReadSmall calls add with
+// the new one and reads again.
 //
-// If the result is large, it is incomplete, and the caller's reads don't count.
+// If the result is large, it is incomplete, and the caller must ignore its own reads.
 func (c *ViewCache) ReadSmall(ctx context.Context, db driver.Reader, add func(View) []*driver.Read) (View, error) {
 	known := c.Last()
 	if known.IsLarge() && !isEventStore(c.scope) {
-		queue := FindQueues(c.scope) // it can have been dropped, and have another key now
+		queue := FindQueues(c.scope) // the queue may have been dropped and created again with another key
 		if err := db.Read(ctx, &queue.Read); err != nil {
 			return View{}, err
 		}
@@ -84,7 +90,7 @@ func (c *ViewCache) ReadSmall(ctx context.Context, db driver.Reader, add func(Vi
 			break
 		}
 	}
-	c.keep(known) // also if a transaction rolls back: the next call checks it
+	c.keep(known) // safe even if the transaction rolls back, because the next call checks the view
 	return known, nil
 }
 
@@ -101,6 +107,7 @@ func (c *ViewCache) keep(view View) {
 	c.view = view
 }
 
+// hasSameKeys reports whether two views have the same queues and kinds, whatever the kinds' settings are.
 func (v View) hasSameKeys(other View) bool {
 	sameKey := func(a, b schema.QueueTriggerRow) bool { return a.Key() == b.Key() }
 	return maps.Equal(v.Scopes, other.Scopes) && slices.EqualFunc(v.Triggers, other.Triggers, sameKey)
@@ -122,7 +129,7 @@ func FindQueues(scope countersign.Scope) *table.Read[schema.QueueRow] {
 	return table.Find(schema.QueueByScope, schema.QueueRow{Scope: scope})
 }
 
-// ScopesByKey returns the scopes of the queues that a read has found.
+// ScopesByKey returns the scope of each queue that a read has found, by the queue's key.
 func ScopesByKey(queues *table.Read[schema.QueueRow]) map[int64]countersign.Scope {
 	scopes := map[int64]countersign.Scope{}
 	for row := range queues.Each {
@@ -139,7 +146,7 @@ func findTriggersOf(scopes map[int64]countersign.Scope) *table.Read[schema.Queue
 	return read
 }
 
-// ReadAll returns all triggers in a queue, or in all queues of an event store.
+// ReadAll reads the complete view of a scope: all kinds of one queue, or of all queues of an event store.
 func ReadAll(ctx context.Context, db driver.Reader, scope countersign.Scope) (View, error) {
 	queues := FindQueues(scope)
 	if err := db.Read(ctx, &queues.Read); err != nil {
@@ -175,7 +182,7 @@ func readTriggers(ctx context.Context, db driver.Reader, scopes map[int64]counte
 	return View{scopes, triggers.Rows()}, nil
 }
 
-// ReadView returns those of the triggers that exist in the scope.
+// ReadView reads a view that has only the kinds with the given keys. It leaves out those that don't exist in the scope.
 func ReadView(ctx context.Context, db driver.Reader, scope countersign.Scope, keys []schema.QueueTriggerKey) (View, error) {
 	triggers := table.Find(QueueTriggerByID)
 	var queueKeys []int64
@@ -190,7 +197,7 @@ func ReadView(ctx context.Context, db driver.Reader, scope countersign.Scope, ke
 	return ViewOf(scopes, triggers.Rows()), nil
 }
 
-// ViewOf leaves out the triggers of other queues.
+// ViewOf returns a view of the given queues. It deletes the kinds of all other queues from triggers.
 func ViewOf(scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerRow) View {
 	isOutside := func(row schema.QueueTriggerRow) bool {
 		_, ok := scopes[row.Queue]
@@ -199,7 +206,8 @@ func ViewOf(scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerRo
 	return View{scopes, slices.DeleteFunc(triggers, isOutside)}
 }
 
-// ScopesOf returns the scopes of those queues that the scope covers. It carries out more reads in the same query.
+// ScopesOf reads the queues with the given keys, and returns the scopes of those that belong to scope. It runs the
+// reads in more in the same round trip, unless keys is empty.
 func ScopesOf(ctx context.Context, db driver.Reader, scope countersign.Scope, keys []int64, more ...*driver.Read) (map[int64]countersign.Scope, error) {
 	if len(keys) == 0 {
 		return nil, nil
@@ -216,10 +224,12 @@ func ScopesOf(ctx context.Context, db driver.Reader, scope countersign.Scope, ke
 	return scopes, nil
 }
 
-// MaxScopes bounds the memory of programs whose scopes keep changing.
+// MaxScopes is how many scopes a cache holds before it is cleared. It bounds the memory of programs whose scopes keep
+// changing.
 const MaxScopes = 10_000
 
-// PerScope has what a process remembers of each scope that it polls. It forgets everything when it is full. The zero value is empty.
+// PerScope caches one value for each scope that a process polls. It forgets all values when it reaches [MaxScopes]. It
+// is safe for concurrent use, and the zero value is empty.
 type PerScope[T any] struct {
 	mu     sync.Mutex
 	states map[countersign.Scope]*T

@@ -15,38 +15,43 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A Book has what one search or one transaction has read of the limits of an event store. It reads each row once. It is not safe for
-// concurrent use.
+// A Book caches what one search or one transaction has read of the named limits of an event store, so that it reads
+// each row once. It is not safe for concurrent use.
 //
-// A reader calls ReadLimits and ReadKeys, and then asks each [Use] for its room. A claim uses FindTriggers, NoteTriggers and Lock in
-// place of ReadLimits, and goes on with Take and Write: see take.go.
+// A reader calls ReadLimits and ReadKeys, and then asks each [Use] how many jobs it allows. A claim calls FindTriggers,
+// ApplyTriggers and Lock instead of ReadLimits, and goes on with Take and Write: see take.go.
 type Book struct {
 	eventStore string
-	hints      *Hints // can be nil
+	hints      *Hints // nil if the book uses no hints
 
-	isBrief, isEager bool // its reads of limits: see [driver.Read]
+	// isBrief and isEager set Brief and Eager in the book's reads of limits: see [driver.Read].
+	isBrief, isEager bool
 
-	names  map[string][]string // of the limits of each kind that was read
+	names  map[string][]string // the limit names of each kind that was read
 	limits map[string]schema.LimitRow
 	uses   map[Key]*Use
 
-	isLocked bool                                     // the transaction has locked all rows in limits
-	voidable map[jobqueue.JobKey]schema.OccurrenceRow // and these jobs, whose leases have ended
+	// isLocked reports that the transaction has locked all rows in limits.
+	isLocked bool
+	// voidable has the locked jobs whose leases have expired. Write voids such a lease if another job has taken its
+	// slot.
+	voidable map[jobqueue.JobKey]schema.OccurrenceRow
 }
 
-// NewBook returns an empty book.
+// NewBook returns an empty book for the named limits of an event store.
 func NewBook(eventStore string) *Book {
 	return &Book{eventStore: eventStore, names: map[string][]string{}, limits: map[string]schema.LimitRow{}, uses: map[Key]*Use{}}
 }
 
-// NewBookWith returns an empty book that uses some hints, and corrects them.
+// NewBookWith returns an empty book that uses h to guess which limits to read, and updates h with what it finds.
 func NewBookWith(h *Hints, eventStore string) *Book {
 	b := NewBook(eventStore)
 	b.hints = h
 	return b
 }
 
-// FindTriggers returns the read that tells which limits some triggers have. Pass it to NoteTriggers.
+// FindTriggers returns the read that tells which named limits the given kinds have. It leaves out the kinds that the
+// book has already asked for. Run the read, and pass it to ApplyTriggers.
 func (b *Book) FindTriggers(triggers []string) *table.Read[schema.LimitedTriggerRow] {
 	read := table.Find(TriggerByName)
 	for _, trigger := range triggers {
@@ -59,15 +64,17 @@ func (b *Book) FindTriggers(triggers []string) *table.Read[schema.LimitedTrigger
 	return read
 }
 
-// NoteTriggers follows that read. It reports whether the process has expected other limits.
-func (b *Book) NoteTriggers(read *table.Read[schema.LimitedTriggerRow]) (isNews bool) {
+// ApplyTriggers stores the result of the read from FindTriggers in the book and its hints. It reports whether the hints
+// had other limits for these kinds.
+func (b *Book) ApplyTriggers(read *table.Read[schema.LimitedTriggerRow]) (isNews bool) {
 	for row := range read.Each {
 		b.names[row.Trigger] = row.Limits
 	}
-	return b.hints.noteKinds(b.eventStore, b.names)
+	return b.hints.updateKinds(b.eventStore, b.names)
 }
 
-// ReadLimits reads the limits of some triggers. With the right hints, that takes one round trip.
+// ReadLimits reads the named limits of the given kinds, without locks. It takes one round trip if the hints are right,
+// and otherwise two.
 func (b *Book) ReadLimits(ctx context.Context, db driver.Reader, triggers []string) error {
 	kinds := b.FindTriggers(triggers)
 	if kinds.LookUps.Len() == 0 {
@@ -80,17 +87,19 @@ func (b *Book) ReadLimits(ctx context.Context, db driver.Reader, triggers []stri
 	if err := b.readLimits(ctx, db, LimitByName, expected, nil, &kinds.Read); err != nil {
 		return err
 	}
-	b.NoteTriggers(kinds)
+	b.ApplyTriggers(kinds)
 	return b.readLimits(ctx, db, LimitByName, b.allNames(), nil)
 }
 
-// Lock locks the limits of the triggers that were noted. With ifFree, it leaves those out that another transaction has locked: see
-// HasAllOf. In the same round trip it reads the keys that jobs are likely to need, which keysOf returns for a trigger.
+// Lock locks and reads the named limits of the kinds that ApplyTriggers has stored. With ifFree, it skips limits that
+// another transaction has locked: see HasAllOf. The same round trip reads the keys that each kind's jobs are likely to
+// need, which keysOf returns.
 func (b *Book) Lock(ctx context.Context, tx driver.Tx, ifFree bool, keysOf func(kind string) []string) error {
 	return b.findLocks(b.names, ifFree, keysOf).carryOut(ctx, tx)
 }
 
-// FindExpected returns the reads of [Book.Lock] for the limits that the hints give the triggers of FindTriggers.
+// FindExpected returns the reads of [Book.Lock] for the limits that the hints expect. So they can run in the same round
+// trip as the read from FindTriggers.
 func (b *Book) FindExpected(ifFree bool, keysOf func(kind string) []string) Pending {
 	expected := map[string][]string{}
 	for kind := range b.names {
@@ -121,7 +130,8 @@ func (b *Book) findLocks(byKind map[string][]string, ifFree bool, keysOf func(ki
 
 func (b *Book) allNames() []string { return slices.Concat(slices.Collect(maps.Values(b.names))...) }
 
-// Pending are the reads of some limits and keys. The zero value has none.
+// Pending has reads of limits and keys that the caller runs together with its own, and then passes to the book with
+// Apply. The zero value has none.
 type Pending struct {
 	book   *Book
 	limits *table.Read[schema.LimitRow]
@@ -129,7 +139,8 @@ type Pending struct {
 	found  *table.Read[schema.LimitKeyRow]
 }
 
-// findLimits returns the reads for those of the limits that the book lacks, for their empty keys, and for some others.
+// findLimits returns the reads for the named limits that the book lacks. They also fetch the given keys, and the only
+// key of each limit that is not per key.
 func (b *Book) findLimits(q *table.Query[schema.LimitRow], names []string, keys []Key) Pending {
 	limits := table.Find(q)
 	limits.Brief = b.isBrief
@@ -150,7 +161,7 @@ func (b *Book) findLimits(q *table.Query[schema.LimitRow], names []string, keys 
 	return Pending{b, limits, keys, found}
 }
 
-// Reads returns them in the order in which they must run.
+// Reads returns the pending reads, in the order in which they must run.
 func (p Pending) Reads() []*driver.Read {
 	if p.book == nil {
 		return nil
@@ -158,8 +169,8 @@ func (p Pending) Reads() []*driver.Read {
 	return []*driver.Read{&p.limits.Read, &p.found.Read}
 }
 
-// Note enters what they have found in the book.
-func (p Pending) Note() {
+// Apply stores the results of the pending reads in the book. Call it after they have run.
+func (p Pending) Apply() {
 	b := p.book
 	if b == nil {
 		return
@@ -167,8 +178,8 @@ func (p Pending) Note() {
 	for row := range p.limits.Each {
 		b.limits[row.Name] = row
 	}
-	b.hints.noteLimits(b.eventStore, b.limits)
-	b.noteKeys(p.keys, p.found)
+	b.hints.updateLimits(b.eventStore, b.limits)
+	b.addKeys(p.keys, p.found)
 }
 
 func (p Pending) carryOut(ctx context.Context, db driver.Reader, more ...*driver.Read) error {
@@ -179,7 +190,7 @@ func (p Pending) carryOut(ctx context.Context, db driver.Reader, more ...*driver
 	if err := db.Read(ctx, reads...); err != nil {
 		return err
 	}
-	p.Note()
+	p.Apply()
 	return nil
 }
 
@@ -187,7 +198,7 @@ func (b *Book) readLimits(ctx context.Context, db driver.Reader, q *table.Query[
 	return b.findLimits(q, names, keys).carryOut(ctx, db, more...)
 }
 
-// findKeys returns those of the keys that the book lacks, and their read.
+// findKeys returns the keys that the book has not read yet, and the read that fetches them.
 func (b *Book) findKeys(keys []Key) ([]Key, *table.Read[schema.LimitKeyRow]) {
 	keys = slices.DeleteFunc(keys, func(k Key) bool { return b.uses[k] != nil })
 	slices.SortFunc(keys, Key.compare)
@@ -199,7 +210,8 @@ func (b *Book) findKeys(keys []Key) ([]Key, *table.Read[schema.LimitKeyRow]) {
 	return keys, read
 }
 
-func (b *Book) noteKeys(asked []Key, found *table.Read[schema.LimitKeyRow]) {
+// addKeys stores the rows of the keys that were read. A key without a row gets an empty [Use].
+func (b *Book) addKeys(asked []Key, found *table.Read[schema.LimitKeyRow]) {
 	for row := range found.Each {
 		if limit, ok := b.limits[row.Limit]; ok {
 			b.uses[keyOfRow(row)] = newUse(limit, row, true)
@@ -212,7 +224,7 @@ func (b *Book) noteKeys(asked []Key, found *table.Read[schema.LimitKeyRow]) {
 	}
 }
 
-// IsEmpty reports whether none of the triggers has a limit.
+// IsEmpty reports whether none of the kinds that the book has read has a named limit.
 func (b *Book) IsEmpty() bool {
 	for _, names := range b.names {
 		if len(names) > 0 {
@@ -222,13 +234,13 @@ func (b *Book) IsEmpty() bool {
 	return true
 }
 
-// Has reports whether the book has read a limit.
+// Has reports whether the book has read the limit with the given name.
 func (b *Book) Has(limit string) bool {
 	_, isRead := b.limits[limit]
 	return isRead
 }
 
-// HasRate reports whether a key that was read has a rate limit.
+// HasRate reports whether any limit key that the book has read has a rate limit.
 func (b *Book) HasRate() bool {
 	for _, u := range b.uses {
 		if u.Options.RateLimit.Count > 0 {
@@ -238,12 +250,12 @@ func (b *Book) HasRate() bool {
 	return false
 }
 
-// HasAllOf reports whether the book has each limit of a trigger.
+// HasAllOf reports whether the book has read every named limit of a kind. It is false if Lock has skipped one.
 func (b *Book) HasAllOf(trigger string) bool {
 	return len(b.LimitsOf(trigger)) == len(b.names[KindOf(trigger)])
 }
 
-// LimitsOf returns the limits of a trigger, in the order of their names.
+// LimitsOf returns the named limits of a kind that the book has read, sorted by name.
 func (b *Book) LimitsOf(trigger string) (limits []schema.LimitRow) {
 	for _, name := range b.names[KindOf(trigger)] {
 		if limit, ok := b.limits[name]; ok {
@@ -253,14 +265,14 @@ func (b *Book) LimitsOf(trigger string) (limits []schema.LimitRow) {
 	return limits
 }
 
-// ReadKeys reads some keys of the book's limits. demand says how many jobs can ask for each. A key's room is then exact if it is less
-// than that.
+// ReadKeys reads the state of the keys in demand, which says how many jobs may want to start under each. Afterwards, a
+// key's [Use.Room] is exact if it is below that demand.
 func (b *Book) ReadKeys(ctx context.Context, db driver.Reader, demand map[Key]int, now time.Time) error {
 	if missing, found := b.findKeys(slices.Collect(maps.Keys(demand))); len(missing) > 0 {
 		if err := db.Read(ctx, &found.Read); err != nil {
 			return err
 		}
-		b.noteKeys(missing, found)
+		b.addKeys(missing, found)
 	}
 	var unsure []*Use
 	for _, k := range slices.SortedFunc(maps.Keys(demand), Key.compare) {
@@ -274,23 +286,23 @@ func (b *Book) ReadKeys(ctx context.Context, db driver.Reader, demand map[Key]in
 	return b.lockEnded(ctx, db, unsure, demand, now)
 }
 
-// Use returns a key that was read.
+// Use returns the state of a limit key, or nil if the book has not read it.
 func (b *Book) Use(k Key) *Use { return b.uses[k] }
 
-// Hints are what a process has last seen of the limits in each event store. They only say what to read. They are safe for concurrent
-// use, and the zero value is empty. So is a nil pointer, which learns nothing.
+// Hints cache which named limits each kind had when the process last read them. They only say what to read, so wrong
+// hints cost a round trip. They are safe for concurrent use. The zero value is empty, and a nil pointer stays empty.
 type Hints struct {
 	mu   sync.Mutex
 	seen map[string]Seen
 }
 
-// Seen is the hints for one event store. It never changes.
+// Seen is a snapshot of the [Hints] for one event store. It never changes.
 type Seen struct {
-	names    map[string][]string // of the limits of each kind that has any
+	names    map[string][]string // the limit names of each kind that has any
 	isPerKey map[string]bool
 }
 
-// Of returns the hints for an event store.
+// Of returns a snapshot of the hints for an event store.
 func (h *Hints) Of(eventStore string) Seen {
 	if h == nil {
 		return Seen{}
@@ -300,10 +312,11 @@ func (h *Hints) Of(eventStore string) Seen {
 	return h.seen[eventStore]
 }
 
-// Has reports whether a trigger had limits.
+// Has reports whether a kind had named limits when it was last read.
 func (s Seen) Has(trigger string) bool { return len(s.names) > 0 && s.names[KindOf(trigger)] != nil }
 
-// NamesOf returns a text that is the same for the triggers that had the same limits. It is empty for those without any.
+// NamesOf returns the names of a kind's limits, joined by NUL bytes, so kinds with the same limits get the same string.
+// It is empty for a kind without any.
 func (s Seen) NamesOf(trigger string) string {
 	if s.IsEmpty() {
 		return ""
@@ -311,7 +324,7 @@ func (s Seen) NamesOf(trigger string) string {
 	return strings.Join(s.names[KindOf(trigger)], "\x00")
 }
 
-// IsEmpty reports whether no trigger had limits.
+// IsEmpty reports whether no kind had named limits when it was last read.
 func (s Seen) IsEmpty() bool { return len(s.names) == 0 }
 
 // KindsWithoutKeys returns the kinds that had a limit which is not per key, in ascending order.
@@ -325,8 +338,8 @@ func (s Seen) KindsWithoutKeys() (kinds []string) {
 	return kinds
 }
 
-// noteKinds takes the limits of some kinds, and reports whether they differ from the hints.
-func (h *Hints) noteKinds(eventStore string, names map[string][]string) (isNews bool) {
+// updateKinds stores the limit names of some kinds in the hints, and reports whether that has changed them.
+func (h *Hints) updateKinds(eventStore string, names map[string][]string) (isNews bool) {
 	if h == nil {
 		return false
 	}
@@ -348,7 +361,8 @@ func (h *Hints) noteKinds(eventStore string, names map[string][]string) (isNews 
 	return isNews
 }
 
-func (h *Hints) noteLimits(eventStore string, limits map[string]schema.LimitRow) {
+// updateLimits stores in the hints which of these limits are per key.
+func (h *Hints) updateLimits(eventStore string, limits map[string]schema.LimitRow) {
 	if h == nil {
 		return
 	}
@@ -364,7 +378,8 @@ func (h *Hints) noteLimits(eventStore string, limits map[string]schema.LimitRow)
 	}
 }
 
-// keep needs h.mu.
+// keep stores the hints of an event store. If there are too many event stores, it first forgets all. The caller holds
+// h.mu.
 func (h *Hints) keep(eventStore string, seen Seen) {
 	if len(h.seen) >= jobqueue.MaxScopes {
 		clear(h.seen)

@@ -22,7 +22,7 @@ func Pause(ctx context.Context, tx driver.Tx, job schema.OccurrenceRow, queue co
 	if err := b.readLimits(ctx, tx, LockLimit, []string{name}, []Key{{name, job.LimitKey}, {name, queue.Namespace}}, &kinds.Read); err != nil {
 		return err
 	}
-	b.NoteTriggers(kinds)
+	b.ApplyTriggers(kinds)
 	limit, exists := b.limits[name]
 	if !exists {
 		return nil

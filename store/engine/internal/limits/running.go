@@ -132,7 +132,7 @@ func (r runningKinds) givePlaces(ctx context.Context, tx driver.Tx, eventStore s
 	if err := tx.Read(ctx, &kinds.Read); err != nil {
 		return err
 	}
-	b.NoteTriggers(kinds)
+	b.ApplyTriggers(kinds)
 	if err := b.Lock(ctx, tx, false, nil); err != nil {
 		return err
 	}
@@ -151,7 +151,7 @@ func (r runningKinds) givePlaces(ctx context.Context, tx driver.Tx, eventStore s
 	if err := tx.Read(ctx, &found.Read); err != nil {
 		return err
 	}
-	b.noteKeys(missing, found)
+	b.addKeys(missing, found)
 	for k, running := range places {
 		u := b.Use(k)
 		others := slices.DeleteFunc(u.places, func(p Place) bool { return slices.Contains(running, p) })

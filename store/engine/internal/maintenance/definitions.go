@@ -14,20 +14,23 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// definedQueues is how many queues one step of a [definitionSweep] looks at.
+// definedQueues is how many queues one step of a [definitionSweep] checks.
 const definedQueues = 256
 
-// A definitionSweep applies the definitions that a deployment has changed to the queues that have no due job. Otherwise a queue
-// would get them only with its next job, and that would undo what an operator has configured since the deployment.
+// A definitionSweep applies the definitions that a deployment has changed to the queues that have no due job. Otherwise
+// a queue would get them only with its next job, and that would undo what an operator has configured since the
+// deployment.
 //
-// A process makes one round for each set of definitions: at once if its claims find nothing to do, and otherwise with pauses. A round
-// writes only if a definition has changed. The zero value is ready for use.
+// A process makes one round for each set of definitions: at once if its claims find nothing to do, and otherwise with
+// pauses. A round writes only if a definition has changed. The zero value is ready for use.
 type definitionSweep struct {
 	pacer Pacer
-	left  []int64 // the keys of the queues that the round has still to look at
+	// left has the keys of the queues that the current round has not checked yet.
+	left []int64
 }
 
-// sweepDefinitions carries out a step if there is one. It reports whether there are more.
+// sweepDefinitions applies the request's definitions to the next queues of the scope, if a step of that sweep is due.
+// hasMore reports that an idle caller should run the next step at once.
 func (j Jobs) sweepDefinitions(ctx context.Context, req occurrence.ClaimOccurrences, isIdle bool) (hasMore bool, err error) {
 	if len(req.Definitions) == 0 || j.Handle.Joined {
 		return false, nil
@@ -55,7 +58,8 @@ func (j Jobs) sweepDefinitions(ctx context.Context, req occurrence.ClaimOccurren
 	return pause == 0, err
 }
 
-// redefineQueues applies the changed definitions in some queues. It skips locked triggers, which get them with their next job.
+// redefineQueues applies the request's definitions to the kinds in these queues that have an older one. It skips locked
+// kinds, which get their definition with their next job.
 func (j Jobs) redefineQueues(ctx context.Context, req occurrence.ClaimOccurrences, queues []int64) error {
 	if len(queues) == 0 {
 		return nil

@@ -13,7 +13,11 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// Jobs runs the tasks for the jobs of one scope. A claim calls it before, during and after its search.
+// No goroutine maintains the jobs of a scope. Each poll of a claim offers the tasks a step at three points: before its
+// search, when the search has read the store's time, and after a search that has found nothing. A task whose step is
+// not due returns at once, without a query.
+
+// Jobs runs the sweeps and repairs for the jobs of one scope. A claim calls it before, during and after its search.
 type Jobs struct {
 	Handle   *txn.Handle
 	Scope    countersign.Scope
@@ -22,15 +26,18 @@ type Jobs struct {
 	Keys     *KeySweep
 }
 
-// Progress has the positions of the tasks of one scope. Its zero value is ready.
+// Progress records how far each maintenance task of one scope has come. The zero value is ready for use.
 type Progress struct {
-	giveUps     sweeps[giveUpSweep]     // by their triggers
-	definitions sweeps[definitionSweep] // by their definitions
+	// giveUps has a sweep for missing compensations for each set of kinds that claims ask for.
+	giveUps sweeps[giveUpSweep]
+	// definitions has a sweep for each set of definitions that claims bring.
+	definitions sweeps[definitionSweep]
 	times       timeSweep
 	clock       timeRepair
 }
 
-// BeforeSearch runs the tasks that can't wait until the worker is idle.
+// BeforeSearch runs a step of each due task that can't wait until the worker is idle: recording missing compensations,
+// applying changed definitions, and repairing times after a clock jump.
 func (j Jobs) BeforeSearch(ctx context.Context, req occurrence.ClaimOccurrences) error {
 	if _, err := j.sweepGiveUps(ctx, req, false); err != nil {
 		return err
@@ -42,7 +49,8 @@ func (j Jobs) BeforeSearch(ctx context.Context, req occurrence.ClaimOccurrences)
 	return err
 }
 
-// SawTime runs the tasks that go by the store's time. They learn it from the search, and so need no read for it.
+// SawTime runs a step of each due task that is paced by the store's clock. The search passes on the time that it has
+// read, so these tasks need no query for it.
 func (j Jobs) SawTime(ctx context.Context, now time.Time) error {
 	j.Progress.clock.See(now)
 	if err := j.sweepTimes(ctx, now); err != nil {
@@ -51,15 +59,16 @@ func (j Jobs) SawTime(ctx context.Context, now time.Time) error {
 	return j.sweepKeys(ctx, now)
 }
 
-// SawLaterJob asks for a repair if a job needs one.
+// SawLaterJob schedules a repair of job times if job, which is not due yet, seems to have been written while the
+// store's clock was ahead.
 func (j Jobs) SawLaterJob(job schema.OccurrenceRow, now time.Time) {
 	if _, isAhead := broughtBack(job, now, now); isAhead {
 		j.Progress.clock.Suspect(now)
 	}
 }
 
-// WhenIdle follows a search that has found nothing. It reports whether a task has made jobs due or has more to do. The claim then
-// searches again, because its caller may stop at the first empty result.
+// WhenIdle runs a step of each due task after a search has found nothing. It reports whether a task has made jobs due
+// or has more to do. The claim then searches again, because its caller may stop at the first empty result.
 func (j Jobs) WhenIdle(ctx context.Context, req occurrence.ClaimOccurrences) (searchAgain bool, err error) {
 	hasCompensations, err := j.sweepGiveUps(ctx, req, true)
 	if err != nil {
@@ -73,12 +82,13 @@ func (j Jobs) WhenIdle(ctx context.Context, req occurrence.ClaimOccurrences) (se
 	return hasCompensations || hasMoreQueues || hasRepairs, err
 }
 
-// sweeps has a sweep for each name, and forgets them if there are too many. The zero value has none.
+// sweeps holds the state of one sweep for each name, and forgets all when there are too many. The zero value is empty.
 type sweeps[T any] struct {
 	mu     sync.Mutex
 	byName map[string]*T
 }
 
+// of returns the state of the sweep with the given name, and creates it on first use.
 func (all *sweeps[T]) of(name string) *T {
 	all.mu.Lock()
 	defer all.mu.Unlock()

@@ -10,8 +10,8 @@ import (
 
 // The size of a step of a [KeySweep], in rows.
 const (
-	leastKeys = 256
-	mostKeys  = 4_096
+	minKeys = 256
+	maxKeys = 4_096
 )
 
 // A KeySweep deletes the unused keys of named limits. A step looks at twice as many rows as there were claimed jobs with such limits
@@ -27,8 +27,8 @@ type keyRound struct {
 	after limits.Key
 }
 
-// NoteTaken follows a claim whose jobs can have added keys.
-func (s *KeySweep) NoteTaken(jobs int) { s.taken.Add(int64(jobs)) }
+// CountClaimed adds to the number of claimed jobs with named limits, which sets the size of the sweep's next step.
+func (s *KeySweep) CountClaimed(jobs int) { s.taken.Add(int64(jobs)) }
 
 func (j Jobs) sweepKeys(ctx context.Context, now time.Time) error {
 	eventStore := j.Scope.EventStore
@@ -36,9 +36,9 @@ func (j Jobs) sweepKeys(ctx context.Context, now time.Time) error {
 		return nil
 	}
 	round := j.Keys.rounds.of(eventStore)
-	at := Moment{Now: now, IsBehind: 2*j.Keys.taken.Load() >= mostKeys}
+	at := Moment{Now: now, IsBehind: 2*j.Keys.taken.Load() >= maxKeys}
 	_, err := round.pacer.Run(unusedKeys, at, func() (isRoundOver bool, err error) {
-		size := min(max(2*int(j.Keys.taken.Swap(0)), leastKeys), mostKeys)
+		size := min(max(2*int(j.Keys.taken.Swap(0)), minKeys), maxKeys)
 		round.after, _, err = limits.DeleteUnused(ctx, j.Handle.DB, eventStore, round.after, size)
 		return round.after == limits.Key{}, err
 	})

@@ -16,14 +16,15 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A record with a unique key and a signal to a flow lock a waiting job until their transaction ends, and claims skip locked jobs. If
-// such writers follow each other without a pause, the job is locked whenever a claim comes. So a claim that can wait sometimes begins
-// by waiting for one of the jobs that the last claim of a trigger has skipped. It then goes on as usual, and finds that job free.
+// A record with a unique key and a signal to a flow lock a waiting job until their transaction ends, and claims skip
+// locked jobs. If such writers follow each other without a pause, the job is locked whenever a claim comes. So a claim
+// that can wait sometimes begins by waiting for one of the jobs that the last claim of a kind has skipped. It then goes
+// on as usual, and finds that job free.
 //
-//   - It waits before it locks a trigger, so other processes' claims go on meanwhile.
+//   - It waits before it locks a kind, so other processes' claims go on meanwhile.
 //   - It locks the job's unique key first, as the writers do. That also protects the job's replacements.
-//   - The lock can belong to one long transaction, and the other claims of the process wait too. So a wait has a limit, and a longer
-//     pause follows it. The limit grows while waits fail, because the writers can be slow or many.
+//   - The lock can belong to one long transaction, and the other claims of the process wait too. So a wait has a limit,
+//     and a longer pause follows it. The limit grows while waits fail, because the writers can be slow or many.
 const (
 	firstPatience   = 100 * time.Millisecond
 	longestPatience = time.Second
@@ -32,7 +33,7 @@ const (
 	pausePerFailedWait = 9
 	shortestPause      = 100 * time.Millisecond
 
-	maxBusyTriggers = 1_000 // that are remembered
+	maxBusyKinds = 1_000 // that are remembered
 )
 
 var (
@@ -43,8 +44,8 @@ var (
 // busyJobs are the jobs of a scope that claims have skipped. The zero value is ready to use.
 type busyJobs struct {
 	mu       sync.Mutex
-	skipped  map[schema.QueueTriggerKey][]uint64 // by the last claim of each trigger
-	missed   map[schema.QueueTriggerKey][]uint64 // see noteMissed
+	skipped  map[schema.QueueTriggerKey][]uint64 // by the last claim of each kind
+	missed   map[schema.QueueTriggerKey][]uint64 // see rememberMissed
 	patience time.Duration                       // of the next wait, unless it is less than firstPatience
 	nextAt   time.Time                           // no wait begins before it
 }
@@ -57,9 +58,9 @@ func chooseBusyJob(b *busyJobs, c *claim) (jobqueue.JobKey, time.Duration) {
 		return jobqueue.JobKey{}, 0
 	}
 	var all []jobqueue.JobKey
-	for _, t := range c.triggers {
-		for _, number := range b.skipped[t.Key()] {
-			all = append(all, jobqueue.JobKey{Queue: t.Queue, Number: number})
+	for _, k := range c.kinds {
+		for _, number := range b.skipped[k.Key()] {
+			all = append(all, jobqueue.JobKey{Queue: k.Queue, Number: number})
 		}
 	}
 	if len(all) == 0 {
@@ -82,7 +83,7 @@ func (b *busyJobs) runAfterWait(ctx context.Context, db driver.Driver, job jobqu
 		}
 		if !hasRun {
 			if !limit.Stop() {
-				return ErrTriggerLocked
+				return ErrKindLocked
 			}
 			hasRun = true
 			waited = time.Since(began)
@@ -100,7 +101,8 @@ func (b *busyJobs) runAfterWait(ctx context.Context, db driver.Driver, job jobqu
 	return hasRun, err
 }
 
-// lockBusyJob waits for the locks that the writers of a job take. It leaves a job alone that has begun, whose handler can hold it.
+// lockBusyJob waits for the locks that the writers of a job take. It leaves a job alone that has begun, whose handler
+// can hold it.
 func lockBusyJob(ctx context.Context, tx driver.Tx, job jobqueue.JobKey) error {
 	found := table.Find(holderOfLock, schema.OccurrenceRowAt(job.Queue, job.Number))
 	if err := tx.Read(ctx, &found.Read); err != nil || found.Found.Len() == 0 {
@@ -123,34 +125,35 @@ func lockBusyJob(ctx context.Context, tx driver.Tx, job jobqueue.JobKey) error {
 	return tx.Read(ctx, &key.Read, &locked.Read)
 }
 
-// noteSkipped follows a claim's commit. No notice tells that a lock was released, so it lets the claim come back for the next wait.
-func noteSkipped(b *busyJobs, c *claim) {
+// rememberSkipped saves the jobs that a committed claim has skipped, so that a later claim can wait for one. No
+// notification tells that a lock was released, so it also lowers c.retryAfter to the time of that wait.
+func rememberSkipped(b *busyJobs, c *claim) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if len(b.skipped)+len(b.missed) > maxBusyTriggers {
+	if len(b.skipped)+len(b.missed) > maxBusyKinds {
 		clear(b.skipped)
 		clear(b.missed)
 	}
-	for _, t := range c.triggers {
-		noteMissed(b, c, t)
-		if len(t.skipped) == 0 {
-			delete(b.skipped, t.Key())
+	for _, k := range c.kinds {
+		rememberMissed(b, c, k)
+		if len(k.skipped) == 0 {
+			delete(b.skipped, k.Key())
 			continue
 		}
-		txn.Put(&b.skipped, t.Key(), slices.Collect(maps.Keys(t.skipped)))
+		txn.Put(&b.skipped, k.Key(), slices.Collect(maps.Keys(k.skipped)))
 		c.retryAfter = min(c.retryAfter, max(time.Until(b.nextAt), busyPause))
 	}
 }
 
-// noteMissed is for windows that lock, and so pass over locked jobs without seeing them. If the claim has missed the first job that the
-// search has found, another claim has mostly taken that. So a job counts as skipped only if it was missed twice in a row. It needs b.mu.
-func noteMissed(b *busyJobs, c *claim, t *claimTrigger) {
-	before := b.missed[t.Key()]
-	delete(b.missed, t.Key())
-	for _, number := range t.missed {
-		txn.Put(&b.missed, t.Key(), t.missed)
+// rememberMissed marks a job as skipped if locking windows have missed it twice in a row. Such windows pass over locked
+// jobs without seeing them, and after one miss another claim has usually just taken the job. The caller holds b.mu.
+func rememberMissed(b *busyJobs, c *claim, k *claimKind) {
+	before := b.missed[k.Key()]
+	delete(b.missed, k.Key())
+	for _, number := range k.missed {
+		txn.Put(&b.missed, k.Key(), k.missed)
 		if slices.Contains(before, number) && c.optimist == nil { // an optimist misses only the jobs of its rivals
-			t.skipped[number] = true
+			k.skipped[number] = true
 		} else {
 			c.retryAfter = min(c.retryAfter, shortestPause)
 		}

@@ -11,49 +11,53 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A compensation has a trigger of its own, but stands in for the job that it undoes. Call that job's trigger the compensated one.
+// A compensation has a kind of its own, but stands in for the job that it undoes. Call that job's kind the compensated
+// one.
 //
-//   - A claim leases a compensation only while it has also locked the compensated trigger. It needs room there, and uses it up.
-//     So that trigger's bound of leases and its rate limit cover both sorts of jobs.
-//   - A compensation has its job's order key. While it is unfinished, no job of the compensated trigger with that key is claimed.
-//     It waits only for one that is running, which happens if it was recorded late or retried by an operator.
+//   - A claim leases a compensation only while it has also locked the compensated kind. It needs room there, and uses
+//     it up. So that kind's bound of leases and its rate limit cover both sorts of jobs.
+//   - A compensation has its job's order key. While it is unfinished, no job of the compensated kind with that key is
+//     claimed. It waits only for one that is running, which happens if it was recorded late or retried by an operator.
 //
-// A claim of the compensated trigger alone needs no second lock, because no compensation can be leased meanwhile. The transaction
-// that quarantines a job records its compensation. The claim reads jobs first and compensations afterwards, so it sees one of the two.
+// A claim of the compensated kind alone needs no second lock, because no compensation can be leased meanwhile. The
+// transaction that quarantines a job records its compensation. The claim reads jobs first and compensations afterwards,
+// so it sees one of the two.
 
-// addCompensated joins each trigger of compensations with its compensated one. If that has nothing due, it is added for its limits.
+// addCompensated joins each kind of compensations with its compensated one. If that has nothing due, it is added for
+// its limits.
 func (c *claim) addCompensated() {
-	var added []*claimTrigger
-	for _, t := range c.triggers {
-		if !search.Compensates(c.request, t.Key()) {
+	var added []*claimKind
+	for _, k := range c.kinds {
+		if !search.Compensates(c.request, k.Key()) {
 			continue
 		}
-		key := jobqueue.CompensatedKey(t.Key())
-		t.compensated = c.trigger(key)
-		if t.compensated == nil {
-			t.compensated = newClaimTrigger(search.DueTrigger{QueueTriggerRow: schema.QueueTriggerRow{Queue: key.Queue, Trigger: key.Trigger}, Scope: t.Scope}, t.window)
-			added = append(added, t.compensated)
+		key := jobqueue.CompensatedKey(k.Key())
+		k.compensated = c.kind(key)
+		if k.compensated == nil {
+			k.compensated = newClaimKind(search.DueKind{QueueTriggerRow: schema.QueueTriggerRow{Queue: key.Queue, Trigger: key.Trigger}, Scope: k.Scope}, k.window)
+			added = append(added, k.compensated)
 		}
-		t.compensated.compensating = t
+		k.compensated.compensating = k
 	}
 	if added != nil {
-		c.triggers = append(c.triggers, added...)
-		slices.SortFunc(c.triggers, func(a, b *claimTrigger) int { return a.Key().Compare(b.Key()) })
+		c.kinds = append(c.kinds, added...)
+		slices.SortFunc(c.kinds, func(a, b *claimKind) int { return a.Key().Compare(b.Key()) })
 	}
 }
 
-// findCompensated returns a read without locks, which tells a compensated trigger that is missing from one that is locked.
+// findCompensated returns a read without locks, which tells a compensated kind that is missing from one that is locked.
 func (c *claim) findCompensated() *table.Read[schema.QueueTriggerRow] {
 	read := table.Find(jobqueue.QueueTriggerByID)
-	for _, t := range c.triggers {
-		if t.compensated != nil {
-			read.Add(t.compensated.QueueTriggerRow)
+	for _, k := range c.kinds {
+		if k.compensated != nil {
+			read.Add(k.compensated.QueueTriggerRow)
 		}
 	}
 	return read
 }
 
-// dropMissing forgets the compensated triggers that the queue does not have. Somebody has recorded such a compensation by hand.
+// dropMissing forgets the compensated kinds that the queue does not have. Somebody has recorded such a compensation by
+// hand.
 func (c *claim) dropMissing(found *table.Read[schema.QueueTriggerRow]) {
 	if found.Found.Len() == found.LookUps.Len() {
 		return
@@ -62,10 +66,10 @@ func (c *claim) dropMissing(found *table.Read[schema.QueueTriggerRow]) {
 	for row := range found.Each {
 		exists[row.Key()] = true
 	}
-	c.triggers = slices.DeleteFunc(c.triggers, func(t *claimTrigger) bool {
-		isMissing := t.compensating != nil && !exists[t.Key()]
+	c.kinds = slices.DeleteFunc(c.kinds, func(k *claimKind) bool {
+		isMissing := k.compensating != nil && !exists[k.Key()]
 		if isMissing {
-			t.compensating.compensated = nil
+			k.compensating.compensated = nil
 		}
 		return isMissing
 	})
@@ -73,14 +77,14 @@ func (c *claim) dropMissing(found *table.Read[schema.QueueTriggerRow]) {
 
 // shareLimits tells the rules which lanes belong together.
 func (c *claim) shareLimits() {
-	for _, t := range c.triggers {
-		if t.compensated != nil {
-			t.lane.Compensated = &t.compensated.lane
+	for _, k := range c.kinds {
+		if k.compensated != nil {
+			k.lane.Compensated = &k.compensated.lane
 		}
 	}
 }
 
-// compensationReads find the compensations that take room or order keys from compensated triggers.
+// compensationReads find the compensations that take room or order keys from compensated kinds.
 type compensationReads struct {
 	leases, firsts, cancelled *table.Read[schema.OccurrenceRow]
 }
@@ -91,12 +95,13 @@ func findCompensations() compensationReads {
 	return r
 }
 
-// add asks for the compensations of a trigger. countsLeases says that its leases are counted. The order holds whatever the
-// definition says, because during a deployment, workers with and without a handler for compensations replace it in turn.
-func (r compensationReads) add(t *claimTrigger, countsLeases bool, keys []string, now time.Time) {
-	own := jobqueue.GiveUpTriggerOf(t.QueueTriggerRow)
+// add asks for the compensations of a kind. countsLeases says that its leases are counted. The order holds whatever the
+// definition says, because during a deployment, workers with and without a handler for compensations replace it in
+// turn.
+func (r compensationReads) add(k *claimKind, countsLeases bool, keys []string, now time.Time) {
+	own := jobqueue.GiveUpTriggerOf(k.QueueTriggerRow)
 	jobqueue.AddOrderKeys(r.firsts, own, keys)
-	if !t.Definition().GivesUp {
+	if !k.Definition().GivesUp {
 		return
 	}
 	if countsLeases {
@@ -109,10 +114,10 @@ func (r compensationReads) reads() []*driver.Read {
 	return []*driver.Read{&r.leases.Read, &r.firsts.Read, &r.cancelled.Read}
 }
 
-// countCompensations follows the count of the triggers' own jobs.
-func (c *claim) countCompensations(r compensationReads, counted map[*claimTrigger]bool) {
-	compensated := func(row schema.OccurrenceRow) *claimTrigger {
-		return c.trigger(jobqueue.CompensatedKey(row.QueueTrigger()))
+// countCompensations follows the count of the kinds' own jobs.
+func (c *claim) countCompensations(r compensationReads, counted map[*claimKind]bool) {
+	compensated := func(row schema.OccurrenceRow) *claimKind {
+		return c.kind(jobqueue.CompensatedKey(row.QueueTrigger()))
 	}
 	for row := range r.leases.Each {
 		c.countLease(compensated(row), row)
@@ -121,7 +126,7 @@ func (c *claim) countCompensations(r compensationReads, counted map[*claimTrigge
 		compensated(row).lane.FirstOf[row.OrderKey] = row.Number
 	}
 	for row := range r.cancelled.Each {
-		t := compensated(row)
-		c.countCancelled(t, row, counted[t])
+		k := compensated(row)
+		c.countCancelled(k, row, counted[k])
 	}
 }

@@ -21,25 +21,27 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A remoteIsolation keeps the [isolation.State] of a remote worker for one claim. The calls of such a worker can go to any server,
-// so all that it knows comes from the database. A job that must run alone is on its last chance.
+// A remoteIsolation keeps the [isolation.State] of a remote worker for one claim. The calls of such a worker can go to
+// any server, so all that it knows comes from the database. A job that must run alone is on its last chance.
 //
 // # Steps
 //
-//  1. The first round reads the worker's [schema.Isolation] together with its candidates. Mostly there is none, and no candidate is
-//     risky. The claim then reads and writes nothing else.
+//  1. The first round reads the worker's [schema.Isolation] together with its candidates. Mostly there is none, and no
+//     candidate is risky. The claim then reads and writes nothing else.
 //  2. If there is one, the claim reads the jobs that it names, and forgets those that have ended.
-//  3. If a candidate is on its last chance, the claim reads the leases of the scope, to learn whether the worker runs anything.
+//  3. If a candidate is on its last chance, the claim reads the leases of the scope, to learn whether the worker runs
+//     anything.
 //  4. The rule asks [claim.admitRemote] for each pick.
-//  5. If the isolation has changed, the claim writes it with its leases, provided that no other claim has changed it since step 1.
+//  5. If the isolation has changed, the claim writes it with its leases, provided that no other claim has changed it
+//     since step 1.
 //
 // # Invariants
 //
 //   - Whether a job runs is decided by its own row. So settlements and expiries need not know about isolation, and an
 //     outdated row holds nobody up.
-//   - Step 5 keeps two risky jobs from going to one worker. Step 1 follows the locks of the triggers, so a claim also sees every
-//     earlier claim from these. Only an ordinary job of another trigger, which the same worker claims at the same moment, can still
-//     join a last chance. To prevent that, every claim would have to lock a row.
+//   - Step 5 keeps two risky jobs from going to one worker. Step 1 follows the locks of the kinds, so a claim also sees
+//     every earlier claim from these. Only an ordinary job of another kind, which the same worker claims at the same
+//     moment, can still join a last chance. To prevent that, every claim would have to lock a row.
 type remoteIsolation struct {
 	schema.Isolation // as the claim will leave it
 
@@ -58,7 +60,8 @@ var (
 	holdersOfLease = table.With(jobqueue.DueAfter, table.Show("queue_key number phase at worker"))
 )
 
-// IsIsolated reports whether the claim takes the steps of a [remoteIsolation].
+// isIsolated reports whether the claim is for a remote worker whose risky jobs must be kept apart: see
+// [remoteIsolation].
 func (c *claim) isIsolated() bool { return c.Remote != nil && c.Remote.isIsolated }
 
 // readIsolation has steps 2 and 3. found is the result of step 1, and nil in later rounds.
@@ -74,7 +77,7 @@ func (c *claim) readIsolation(ctx context.Context, tx driver.Tx, found *schema.I
 			return err
 		}
 	}
-	if s.hasJobs != nil || c.isolationState().HasAlone || !slices.ContainsFunc(c.triggers, (*claimTrigger).offersLastChance) {
+	if s.hasJobs != nil || c.isolationState().HasAlone || !slices.ContainsFunc(c.kinds, (*claimKind).offersLastChance) {
 		return nil
 	}
 	hasJobs, err := c.workerHasJobs(ctx, tx)
@@ -144,9 +147,9 @@ func (c *claim) workerHasJobs(ctx context.Context, tx driver.Tx) (bool, error) {
 	leased := table.Find(holdersOfLease)
 	stopping := table.Find(jobqueue.StoppingOfTrigger)
 	live := search.LowerBounds{schema.LeasedSection: {At: c.now.UnixMicro()}}
-	for _, t := range view.Triggers {
-		leased.Add(live.LookUp(t, schema.LeasedSection))
-		stopping.Add(t.StoppingAt(c.now))
+	for _, k := range view.Triggers {
+		leased.Add(live.LookUp(k, schema.LeasedSection))
+		stopping.Add(k.StoppingAt(c.now))
 	}
 	if err := tx.Read(ctx, &leased.Read, &stopping.Read); err != nil {
 		return false, err
@@ -154,10 +157,10 @@ func (c *claim) workerHasJobs(ctx context.Context, tx driver.Tx) (bool, error) {
 	return slices.ContainsFunc(leased.Rows(), c.isRunning) || slices.ContainsFunc(stopping.Rows(), c.isRunning), nil
 }
 
-// offersLastChance reports whether the rule can ask for a job of the trigger that must run alone.
-func (t *claimTrigger) offersLastChance() bool {
-	return t.lane.HasRoom() && slices.ContainsFunc(t.lane.Candidates, func(job queuerules.Candidate) bool {
-		return job.Attempt < t.lane.Settings.AttemptLimit && t.riskOf(job) == isolation.Alone
+// offersLastChance reports whether the rule can ask for a job of the kind that must run alone.
+func (k *claimKind) offersLastChance() bool {
+	return k.lane.HasRoom() && slices.ContainsFunc(k.lane.Candidates, func(job queuerules.Candidate) bool {
+		return job.Attempt < k.lane.Settings.AttemptLimit && k.riskOf(job) == isolation.Alone
 	})
 }
 
@@ -209,8 +212,8 @@ func (c *claim) drainFor(job schema.JobLease) {
 	}
 }
 
-// noteLease follows the lease of a job.
-func (c *claim) noteLease(job schema.JobLease, risk isolation.Risk) {
+// trackIsolatedLease records in the worker's isolation that the claim has leased a job with the given risk.
+func (c *claim) trackIsolatedLease(job schema.JobLease, risk isolation.Risk) {
 	s := &c.isolation
 	if risk == isolation.Alone {
 		s.LastChance = job

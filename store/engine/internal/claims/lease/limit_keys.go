@@ -16,106 +16,109 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// Within a claim's transaction, each slot that the scan has found open gets a small window of its own. The keys of a trigger then take
-// turns in the order of their slots, and the claim stores in the trigger's row how far they have come.
+// Within a claim's transaction, each key bucket that the scan has found open gets a small window of its own. The keys
+// of a kind then take turns in the order of their key buckets, and the claim stores in the kind's row how far they have
+// come.
 
-var jobsInSlot = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase at", "", table.Show(jobqueue.CandidateColumns))
+var jobsInBucket = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase at", "", table.Show(jobqueue.CandidateColumns))
 
-// leastDepth is the smallest window of a slot. It shows whether the slot has more than one job.
-const leastDepth = 2
+// minDepth is the smallest window of a key bucket. It shows whether the key bucket has more than one job.
+const minDepth = 2
 
-func openSlots(k *search.KeyScan) (slots []schema.Slot) {
-	if k == nil {
+func openBuckets(scan *search.KeyScan) (buckets []schema.Slot) {
+	if scan == nil {
 		return nil
 	}
-	for _, job := range k.Open {
-		slots = append(slots, search.SlotOf(job))
+	for _, job := range scan.Open {
+		buckets = append(buckets, search.SlotOf(job))
 	}
-	return slots
+	return buckets
 }
 
 // hasMoreKeys reports whether the scan has left keys for later claims.
-func (t *claimTrigger) hasMoreKeys() bool { return t.Scan != nil && t.Scan.IsEnough }
+func (k *claimKind) hasMoreKeys() bool { return k.Scan != nil && k.Scan.IsEnough }
 
-// lowestScanned returns the priority of the keys that the scan has left, if it has more. All slots above it were seen.
-func (t *claimTrigger) lowestScanned() int { return t.Scan.Open[len(t.Scan.Open)-1].Priority }
+// lowestScanned returns the priority of the keys that the scan has left, if it has more. All key buckets above it were
+// seen.
+func (k *claimKind) lowestScanned() int { return k.Scan.Open[len(k.Scan.Open)-1].Priority }
 
-// depth returns the window of each slot.
-func (t *claimTrigger) depth(most int) int {
-	share := t.window / len(t.slots)
+// depth returns the window of each key bucket.
+func (k *claimKind) depth(upTo int) int {
+	share := k.window / len(k.buckets)
 	switch {
-	case t.window > t.firstWindow:
-		return max(share, 2*leastDepth)
-	case t.hasMoreKeys():
-		return leastDepth
-	case t.Scan != nil && t.Scan.MostRoom > 0:
-		most = min(most, t.Scan.MostRoom)
+	case k.window > k.firstWindow:
+		return max(share, 2*minDepth)
+	case k.hasMoreKeys():
+		return minDepth
+	case k.Scan != nil && k.Scan.MaxRoom > 0:
+		upTo = min(upTo, k.Scan.MaxRoom)
 	}
-	return max(min(share, most), leastDepth)
+	return max(min(share, upTo), minDepth)
 }
 
-// canUseScan reports whether the first job of each key is all that a round needs. The scan has read those, and a job is taken only if
-// it has not changed since. Its extra jobs only stand for their slots.
-func (t *claimTrigger) canUseScan() bool {
+// canUseScan reports whether the first job of each key is all that a round needs. The scan has read those, and a job is
+// taken only if it has not changed since. Its extra jobs only stand for their key buckets.
+func (k *claimKind) canUseScan() bool {
 	needsWindow := func(job schema.OccurrenceRow) bool {
-		return job.OrderKey != "" || isRequeued(job) || job.Priority > t.lowestScanned()
+		return job.OrderKey != "" || isRequeued(job) || job.Priority > k.lowestScanned()
 	}
-	return !t.hasReadSlots && t.hasMoreKeys() && !t.Scan.HasExtraKeys() &&
-		bytes.Equal(t.KeyTurns, t.Scan.Trigger.KeyTurns) && !slices.ContainsFunc(t.Scan.Open, needsWindow)
+	return !k.hasReadBuckets && k.hasMoreKeys() && !k.Scan.HasExtraKeys() &&
+		bytes.Equal(k.KeyTurns, k.Scan.Kind.KeyTurns) && !slices.ContainsFunc(k.Scan.Open, needsWindow)
 }
 
-// findSlotWindows returns the reads for the windows of the slots, in the triggers that need them and have not read them in this round.
-func (c *claim) findSlotWindows() (windows windowReads) {
+// findBucketWindows returns the reads for the windows of the key buckets, in the kinds that need them and have not read
+// them in this round.
+func (c *claim) findBucketWindows() (windows windowReads) {
 	willWait := c.locking == lockInQueue && c.round == 1 // so others can take the jobs of the scan
-	for _, t := range c.triggers {
-		if len(t.slots) == 0 || (t.canUseScan() && !willWait) || t.hasSlotWindows {
+	for _, k := range c.kinds {
+		if len(k.buckets) == 0 || (k.canUseScan() && !willWait) || k.hasBucketWindows {
 			continue
 		}
-		t.hasSlotWindows = true
-		read := windows.of(jobsInSlot, schema.ReadySection, t.depth(c.request.Max))
-		lookUp := t.In(schema.Ready)
-		for _, slot := range t.slots {
-			lookUp.At = int64(slot)
+		k.hasBucketWindows = true
+		read := windows.of(jobsInBucket, schema.ReadySection, k.depth(c.request.Max))
+		lookUp := k.In(schema.Ready)
+		for _, bucket := range k.buckets {
+			lookUp.At = int64(bucket)
 			read.Add(lookUp)
 		}
 	}
 	return windows
 }
 
-// addSlotCandidates is [claim.addCandidates] for the slots. windows were read with the locks. If these show that another claim has served
-// a trigger's keys since the scan, its windows are read now.
-func (c *claim) addSlotCandidates(ctx context.Context, tx driver.Reader, windows windowReads) error {
-	if more := c.findSlotWindows(); more != nil {
+// addBucketCandidates is [claim.addCandidates] for the key buckets. windows were read with the locks. If these show
+// that another claim has served a kind's keys since the scan, its windows are read now.
+func (c *claim) addBucketCandidates(ctx context.Context, tx driver.Reader, windows windowReads) error {
+	if more := c.findBucketWindows(); more != nil {
 		if err := tx.Read(ctx, more.reads()...); err != nil {
 			return err
 		}
 		windows = append(windows, more...)
 	}
 	for _, read := range windows {
-		if err := c.addSlotWindows(ctx, tx, read); err != nil {
+		if err := c.addBucketWindows(ctx, tx, read); err != nil {
 			return err
 		}
 	}
-	for _, t := range c.triggers {
-		if t.canUseScan() && !t.hasSlotWindows {
-			for _, job := range t.Scan.Open {
-				t.addCandidate(job)
+	for _, k := range c.kinds {
+		if k.canUseScan() && !k.hasBucketWindows {
+			for _, job := range k.Scan.Open {
+				k.addCandidate(job)
 			}
 		}
-		t.hasReadSlots = true
-		t.hasSlotWindows = false
+		k.hasReadBuckets = true
+		k.hasBucketWindows = false
 	}
 	return nil
 }
 
-func (c *claim) addSlotWindows(ctx context.Context, tx driver.Reader, read windowRead) error {
-	var windows []*slotWindow
+func (c *claim) addBucketWindows(ctx context.Context, tx driver.Reader, read windowRead) error {
+	var windows []*bucketWindow
 	for row := range read.Each {
-		if c.trigger(row.QueueTrigger()) == nil {
+		if c.kind(row.QueueTrigger()) == nil {
 			continue
 		}
-		if len(windows) == 0 || windows[len(windows)-1].key != slotKeyOf(row) {
-			windows = append(windows, &slotWindow{key: slotKeyOf(row)})
+		if len(windows) == 0 || windows[len(windows)-1].key != bucketKeyOf(row) {
+			windows = append(windows, &bucketWindow{key: bucketKeyOf(row)})
 		}
 		last := windows[len(windows)-1]
 		last.jobs = append(last.jobs, row)
@@ -124,52 +127,50 @@ func (c *claim) addSlotWindows(ctx context.Context, tx driver.Reader, read windo
 		return err
 	}
 	for _, w := range windows {
-		t := c.trigger(w.key.trigger)
+		k := c.kind(w.key.kind)
 		for i, job := range w.jobs {
-			candidate := t.addCandidate(job)
+			candidate := k.addCandidate(job)
 			if i+1 == read.Limit {
-				t.deepSlots = append(t.deepSlots, candidate)
+				k.deepBuckets = append(k.deepBuckets, candidate)
 			}
 		}
 	}
 	return nil
 }
 
-// hasOutdatedKeys reports whether the claims before this one in the queue have emptied the slots of its scan, although there are more.
-func (c *claim) hasOutdatedKeys(t *claimTrigger) bool {
-	wasServed := !bytes.Equal(t.KeyTurns, t.searched.KeyTurns)
-	return c.locking == lockInQueue && wasServed && t.hasMoreKeys() && t.lane.HasRoom() && len(t.lane.Candidates) < len(t.slots)/4
+// hasOutdatedKeys reports whether the claims before this one in the queue have emptied the key buckets of its scan,
+// although there are more.
+func (c *claim) hasOutdatedKeys(k *claimKind) bool {
+	wasServed := !bytes.Equal(k.KeyTurns, k.searched.KeyTurns)
+	return c.locking == lockInQueue && wasServed && k.hasMoreKeys() && k.lane.HasRoom() && len(k.lane.Candidates) < len(k.buckets)/4
 }
 
 // rescanKeys finds the next keys under the locks. Outside of them, the same would happen again.
 func (c *claim) rescanKeys(ctx context.Context, tx driver.Reader) error {
 	var scans []*search.KeyScan
-	for _, t := range c.triggers {
-		if c.hasOutdatedKeys(t) {
-			t.Scan.Restart(t.DueTrigger)
-			t.hasReadSlots = false
-			scans = append(scans, t.Scan)
+	for _, k := range c.kinds {
+		if c.hasOutdatedKeys(k) {
+			k.Scan.Restart(k.DueKind)
+			k.hasReadBuckets = false
+			scans = append(scans, k.Scan)
 		}
 	}
 	err := search.ScanKeys(ctx, tx, c.book, scans, c.now)
-	for _, t := range c.triggers {
-		t.slots = openSlots(t.Scan)
+	for _, k := range c.kinds {
+		k.buckets = openBuckets(k.Scan)
 	}
 	return err
 }
 
-func (t *claimTrigger) slotOf(c queuerules.Candidate) schema.Slot {
-	return schema.SlotOf(t.Queue, c.Priority, c.LimitKey)
+func (k *claimKind) bucketOf(c queuerules.Candidate) schema.Slot {
+	return schema.SlotOf(k.Queue, c.Priority, c.LimitKey)
 }
 
-// rankByKey lets the keys of a trigger take turns within each priority. Jobs without a key have one turn together, and those with an
-// ended lease go first. The candidates exchange their ranks, so the trigger keeps its standing among the others.
-func (t *claimTrigger) rankByKey() {
-	candidates := t.lane.Candidates
-	t.hasKeys = slices.ContainsFunc(candidates, func(c queuerules.Candidate) bool { return c.LimitKey != "" })
-	if !t.hasKeys {
-		return
-	}
+// rankByKey lets the keys of a kind take turns within each priority. Jobs without a key have one turn together, and
+// those with an ended lease go first. The candidates exchange their ranks, so the kind keeps its standing among the
+// others.
+func (k *claimKind) rankByKey() {
+	candidates := k.lane.Candidates
 	type turn struct {
 		queuerules.Candidate
 		round    int
@@ -180,11 +181,11 @@ func (t *claimTrigger) rankByKey() {
 	rounds := map[schema.Slot]int{}
 	for i, c := range candidates {
 		turns[i].Candidate = c
-		if t.entries[c.Number].Phase != schema.Leased {
-			slot := t.slotOf(c)
-			rounds[slot]++
-			turns[i].round = rounds[slot]
-			turns[i].distance = t.keyTurns.Distance(slot)
+		if k.entries[c.Number].Phase != schema.Leased {
+			bucket := k.bucketOf(c)
+			rounds[bucket]++
+			turns[i].round = rounds[bucket]
+			turns[i].distance = k.keyTurns.Distance(bucket)
 		}
 	}
 	slices.SortStableFunc(turns, func(a, b turn) int {
@@ -199,87 +200,89 @@ func (t *claimTrigger) rankByKey() {
 		ranks[next.Number] = next.Rank
 		candidates[i] = next.Candidate
 	}
-	for i := range t.deepSlots {
-		t.deepSlots[i].Rank = ranks[t.deepSlots[i].Number]
+	for i := range k.deepBuckets {
+		k.deepBuckets[i].Rank = ranks[k.deepBuckets[i].Number]
 	}
-	for section, last := range t.truncated {
+	for section, last := range k.truncated {
 		last.Rank = ranks[last.Number]
-		t.truncated[section] = last
+		k.truncated[section] = last
 	}
 }
 
-// useKeyTurn follows the lease of a job. Its key goes to the back, unless that would skip keys that the scan has not reached.
-func (t *claimTrigger) useKeyTurn(job queuerules.Candidate) {
-	if !t.hasKeys || t.entries[job.Number].Phase == schema.Leased {
+// useKeyTurn sends the limit key of a job that was just leased to the back of the round-robin, unless that would skip
+// keys that the scan has not reached.
+func (k *claimKind) useKeyTurn(job queuerules.Candidate) {
+	if k.entries[job.Number].Phase == schema.Leased {
 		return
 	}
-	slot := t.slotOf(job)
-	txn.Put(&t.servedSlots, slot, true)
-	if t.hasMoreKeys() {
-		reached := search.SlotOf(t.Scan.Open[len(t.Scan.Open)-1])
-		if reached.First() == slot.First() && t.keyTurns.Distance(slot) > t.keyTurns.Distance(reached) && !t.Scan.HasOpen(slot) {
+	bucket := k.bucketOf(job)
+	txn.Put(&k.servedBuckets, bucket, true)
+	if k.hasMoreKeys() {
+		reached := search.SlotOf(k.Scan.Open[len(k.Scan.Open)-1])
+		if reached.First() == bucket.First() && k.keyTurns.Distance(bucket) > k.keyTurns.Distance(reached) && !k.Scan.HasOpen(bucket) {
 			return
 		}
 	}
-	t.KeyTurns = schema.DecodeKeyTurns(t.KeyTurns).With(slot).Encode()
+	k.KeyTurns = schema.DecodeKeyTurns(k.KeyTurns).With(bucket).Encode()
 }
 
-// noteDeepSlots corrects which windows of a trigger can hide a job that the claim could take. Those of a full key can't, however long
-// its backlog is. Nor does a key get a second window while others of its priority wait for their turn.
+// markDeepBuckets corrects which windows of a kind can hide a job that the claim could take. Those of a full key can't,
+// however long its backlog is. Nor does a key get a second window while others of its priority wait for their turn.
 //
-// It reports whether a window counts although the picks have left no room, because one with a lower priority has taken some.
-func (t *claimTrigger) noteDeepSlots(picks []queuerules.Pick) (isOutranked bool) {
+// It reports whether a window counts although the picks have left no room, because one with a lower priority has taken
+// some.
+func (k *claimKind) markDeepBuckets(picks []queuerules.Pick) (isOutranked bool) {
 	isAbovePicks := func(last queuerules.Candidate) bool {
-		isPicked := func(p queuerules.Pick) bool { return p.Lane == &t.lane && p.Number == last.Number }
+		isPicked := func(p queuerules.Pick) bool { return p.Lane == &k.lane && p.Number == last.Number }
 		return len(picks) > 0 && picks[len(picks)-1].Priority < last.Priority && slices.ContainsFunc(picks, isPicked)
 	}
-	isLimited := len(t.lane.Limits) > 0 || len(t.lane.KeyLimits) > 0
+	isLimited := len(k.lane.Limits) > 0 || len(k.lane.KeyLimits) > 0
 	for _, section := range []schema.Section{schema.RequeuedSection, schema.ReadySection, schema.DelayedSection} {
-		switch last, ok := t.truncated[section]; {
+		switch last, ok := k.truncated[section]; {
 		case !ok || !isLimited:
 		case isAbovePicks(last):
 			isOutranked = true
-		case t.lane.HasRoom() && !t.lane.HasRoomFor(last.LimitKey):
-			delete(t.truncated, section)
+		case k.lane.HasRoom() && !k.lane.HasRoomFor(last.LimitKey):
+			delete(k.truncated, section)
 		}
 	}
-	for _, last := range t.deepSlots {
-		isOfSlot := func(p queuerules.Pick) bool { return p.Lane == &t.lane && p.LimitKey == last.LimitKey }
-		if t.hasMoreKeys() && last.Priority <= t.lowestScanned() && (last.OrderKey == "" || slices.ContainsFunc(picks, isOfSlot)) {
+	for _, last := range k.deepBuckets {
+		isOfBucket := func(p queuerules.Pick) bool { return p.Lane == &k.lane && p.LimitKey == last.LimitKey }
+		if k.hasMoreKeys() && last.Priority <= k.lowestScanned() && (last.OrderKey == "" || slices.ContainsFunc(picks, isOfBucket)) {
 			continue
 		}
-		if isAbovePicks(last) || (t.waitsForOrderKey(last) && len(picks) > 0 && picks[len(picks)-1].Priority < last.Priority) {
+		if isAbovePicks(last) || (k.waitsForOrderKey(last) && len(picks) > 0 && picks[len(picks)-1].Priority < last.Priority) {
 			isOutranked = true
-		} else if !t.lane.HasRoomFor(last.LimitKey) {
+		} else if !k.lane.HasRoomFor(last.LimitKey) {
 			continue
 		}
-		if other, ok := t.truncated[schema.ReadySection]; !ok || last.Compare(other) < 0 {
-			t.truncated[schema.ReadySection] = last
+		if other, ok := k.truncated[schema.ReadySection]; !ok || last.Compare(other) < 0 {
+			k.truncated[schema.ReadySection] = last
 		}
 	}
 	return isOutranked
 }
 
-// keepAboveUnseenKeys drops the picks that a key could beat which a scan has left for the next claim. If the search has expected room
-// in a key that has none, the scan has ended too early, so it drops them all.
+// keepAboveUnseenKeys drops the picks that a key could beat which a scan has left for the next claim. If the search has
+// expected room in a key that has none, the scan has ended too early, so it drops them all.
 func (c *claim) keepAboveUnseenKeys(picks []queuerules.Pick) []queuerules.Pick {
-	for _, t := range c.triggers {
-		if !t.hasMoreKeys() || !t.hadRoom {
+	for _, k := range c.kinds {
+		if !k.hasMoreKeys() || !k.hadRoom {
 			continue
 		}
 		wasFull := func(job schema.OccurrenceRow) bool {
-			isOfKey := func(p queuerules.Pick) bool { return p.Lane == &t.lane && !p.Quarantine && p.LimitKey == job.LimitKey }
-			return !t.lane.HasRoomFor(job.LimitKey) && !slices.ContainsFunc(picks, isOfKey)
+			isOfKey := func(p queuerules.Pick) bool { return p.Lane == &k.lane && !p.Quarantine && p.LimitKey == job.LimitKey }
+			return !k.lane.HasRoomFor(job.LimitKey) && !slices.ContainsFunc(picks, isOfKey)
 		}
-		if c.batch.ExpectsRoom && t.lane.HasRoom() && slices.ContainsFunc(t.Scan.Open, wasFull) {
+		if c.batch.ExpectsRoom && k.lane.HasRoom() && slices.ContainsFunc(k.Scan.Open, wasFull) {
 			return c.dropAllPicks()
 		}
-		i := slices.IndexFunc(picks, func(p queuerules.Pick) bool { return p.Priority < t.lowestScanned() })
+		i := slices.IndexFunc(picks, func(p queuerules.Pick) bool { return p.Priority < k.lowestScanned() })
 		switch {
-		case i < 0, !t.lane.HasRoom() && !slices.ContainsFunc(picks[i:], t.sharesRoomWith):
+		case i < 0, !k.lane.HasRoom() && !slices.ContainsFunc(picks[i:], k.sharesRoomWith):
 		case i > 0:
 			picks = picks[:i]
-		case t.Scan.Widen(): // none of its keys has a job to give, so a wider scan must come first
+		case k.Scan.Widen(): // none of its keys has a job to give, so a wider scan must come first
 			c.mustSearchAgain = true
 			return c.dropAllPicks()
 		}
@@ -287,40 +290,41 @@ func (c *claim) keepAboveUnseenKeys(picks []queuerules.Pick) []queuerules.Pick {
 	return picks
 }
 
-// dropAllPicks ends a round before any trigger has had its chance.
+// dropAllPicks ends a round before any kind has had its chance.
 func (c *claim) dropAllPicks() []queuerules.Pick {
-	for _, t := range c.triggers {
-		t.wasRefused = true
+	for _, k := range c.kinds {
+		k.wasRefused = true
 	}
 	return nil
 }
 
-// sharesRoomWith reports whether a pick takes room from all jobs of the trigger.
-func (t *claimTrigger) sharesRoomWith(p queuerules.Pick) bool {
-	isShared := func(a *queuerules.Allowance) bool { return slices.Contains(t.lane.Limits, a) }
-	return p.Lane == &t.lane || slices.ContainsFunc(p.Lane.Limits, isShared)
+// sharesRoomWith reports whether a pick takes room from all jobs of the kind.
+func (k *claimKind) sharesRoomWith(p queuerules.Pick) bool {
+	isShared := func(a *queuerules.Allowance) bool { return slices.Contains(k.lane.Limits, a) }
+	return p.Lane == &k.lane || slices.ContainsFunc(p.Lane.Limits, isShared)
 }
 
-// addSlotsOf gives a trigger windows for the first slots of the jobs that the claim has moved there.
-func (t *claimTrigger) addSlotsOf(moved []schema.Slot, most int) {
+// addBucketsOf gives a kind windows for the first key buckets of the jobs that the claim has moved there.
+func (k *claimKind) addBucketsOf(moved []schema.Slot, upTo int) {
 	slices.SortFunc(moved, func(a, b schema.Slot) int {
-		return cmp.Or(cmp.Compare(a.First(), b.First()), cmp.Compare(t.keyTurns.Distance(a), t.keyTurns.Distance(b)))
+		return cmp.Or(cmp.Compare(a.First(), b.First()), cmp.Compare(k.keyTurns.Distance(a), k.keyTurns.Distance(b)))
 	})
-	moved = slices.DeleteFunc(slices.Compact(moved), func(slot schema.Slot) bool { return slices.Contains(t.slots, slot) })
-	t.slots = append(t.slots, moved[:min(len(moved), max(most, search.LeastKeys))]...)
+	moved = slices.DeleteFunc(slices.Compact(moved), func(bucket schema.Slot) bool { return slices.Contains(k.buckets, bucket) })
+	k.buckets = append(k.buckets, moved[:min(len(moved), max(upTo, search.MinKeys))]...)
 }
 
-// moveLeftovers moves the due jobs that the claim has left to where a scan finds or skips them: into their slots, or among the ready
-// ones if they wait for the key of their queue. They were delayed, or an older release has written them.
+// moveLeftovers moves the due jobs that the claim has left to where a scan finds or skips them: into their key buckets,
+// or among the ready ones if they wait for the key of their queue. They were delayed, or an older release has written
+// them.
 func (c *claim) moveLeftovers(ctx context.Context, tx driver.Tx) error {
 	locked := table.Find(jobqueue.LockEntryIfFree)
-	for _, t := range c.triggers {
-		for _, job := range t.lane.Candidates {
-			entry, isLeft := t.entries[job.Number]
-			isOutOfSlot := job.LimitKey != "" && entry.Phase != schema.Leased && !entry.IsInSlot()
-			waitsForKey := entry.Phase == schema.Delayed && t.lane.HasRoom() && !t.lane.HasRoomFor(job.LimitKey)
-			if isLeft && (isOutOfSlot || waitsForKey) {
-				locked.Add(schema.OccurrenceRowAt(t.Queue, job.Number))
+	for _, k := range c.kinds {
+		for _, job := range k.lane.Candidates {
+			entry, isLeft := k.entries[job.Number]
+			isOutOfBucket := job.LimitKey != "" && entry.Phase != schema.Leased && !entry.IsInSlot()
+			waitsForKey := entry.Phase == schema.Delayed && k.lane.HasRoom() && !k.lane.HasRoomFor(job.LimitKey)
+			if isLeft && (isOutOfBucket || waitsForKey) {
+				locked.Add(schema.OccurrenceRowAt(k.Queue, job.Number))
 			}
 		}
 	}
@@ -341,46 +345,48 @@ func (c *claim) moveLeftovers(ctx context.Context, tx driver.Tx) error {
 	return tx.Write(ctx, moved.Write)
 }
 
-// noteKeys says what has become of the keys that the scans have found.
-func (c *claim) noteKeys() {
-	for _, t := range c.triggers {
-		if t.Scan == nil {
+// updateKeyScans tells each kind's key scan which of its keys the committed claim has served, or why it has served
+// none.
+func (c *claim) updateKeyScans() {
+	for _, k := range c.kinds {
+		if k.Scan == nil {
 			continue
 		}
-		if t.Scan.HasExtraKeys() && !t.wasRefused {
-			t.Scan.ForgetIdleSlots(t.slotsWithJobs())
+		if k.Scan.HasExtraKeys() && !k.wasRefused {
+			k.Scan.ForgetIdleBuckets(k.bucketsWithJobs())
 		}
-		served := slices.DeleteFunc(slices.Clone(t.Scan.Open), func(job schema.OccurrenceRow) bool { return !t.servedSlots[search.SlotOf(job)] })
-		hadChance := t.lane.HasRoom() && !t.wasRefused && len(c.claimed) < c.request.Max && !c.needsMoreTriggers && !c.isFull
+		served := slices.DeleteFunc(slices.Clone(k.Scan.Open), func(job schema.OccurrenceRow) bool { return !k.servedBuckets[search.SlotOf(job)] })
+		hadChance := k.lane.HasRoom() && !k.wasRefused && len(c.claimed) < c.request.Max && !c.needsMoreKinds && !c.isFull
 		switch {
 		case len(served) > 0:
-			t.Scan.NoteServed(served)
-		case t.slotsWaitForOrderKeys(): // also if other jobs have filled the claim, as they may do each time
-			t.Scan.NoteBlocked()
+			k.Scan.MarkServed(served)
+		case k.bucketsWaitForOrderKeys(): // also if other jobs have filled the claim, as they may do each time
+			k.Scan.MarkBlocked()
 		case hadChance:
-			t.Scan.IsFruitless = true
+			k.Scan.IsFruitless = true
 		}
 	}
 }
 
-// slotsWithJobs returns the slots that have given a job, or could.
-func (t *claimTrigger) slotsWithJobs() map[schema.Slot]bool {
-	hasJobs := maps.Clone(t.servedSlots)
-	for _, job := range t.lane.Candidates {
-		if !t.waitsForOrderKey(job) {
-			txn.Put(&hasJobs, t.slotOf(job), true)
+// bucketsWithJobs returns the key buckets that have given a job, or could.
+func (k *claimKind) bucketsWithJobs() map[schema.Slot]bool {
+	hasJobs := maps.Clone(k.servedBuckets)
+	for _, job := range k.lane.Candidates {
+		if !k.waitsForOrderKey(job) {
+			txn.Put(&hasJobs, k.bucketOf(job), true)
 		}
 	}
 	return hasJobs
 }
 
-// slotsWaitForOrderKeys reports whether the claim has left candidates in slots, and all of them wait for another job of their order key.
-func (t *claimTrigger) slotsWaitForOrderKeys() (allWait bool) {
-	for _, job := range t.lane.Candidates {
-		if !t.entries[job.Number].IsInSlot() {
+// bucketsWaitForOrderKeys reports whether the claim has left candidates in key buckets, and all of them wait for
+// another job of their order key.
+func (k *claimKind) bucketsWaitForOrderKeys() (allWait bool) {
+	for _, job := range k.lane.Candidates {
+		if !k.entries[job.Number].IsInSlot() {
 			continue
 		}
-		if !t.waitsForOrderKey(job) {
+		if !k.waitsForOrderKey(job) {
 			return false
 		}
 		allWait = true

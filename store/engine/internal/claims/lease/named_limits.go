@@ -13,27 +13,27 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// This file has the named limits within a claim's transaction. The claim learns which limits its triggers have in the read that locks
-// them, so a trigger without any costs no round trip. It then locks the limits, and gives the rule the room of each key that a candidate
-// has. Package limits keeps the places.
+// A claim learns which named limits its kinds have in the read that locks them, so a kind without any costs no round
+// trip. It then locks the limits, and tells the rule how many jobs each of the candidates' keys allows. Package limits
+// tracks which leases count against a key.
 
-// findExpectedLimits returns the reads that lock the limits which the triggers had when the process last saw them. They follow the locks
-// of the triggers in the same round trip. A claim that may find them full first looks at its candidates instead,
-// unless it has waited in their queue.
+// findExpectedLimits returns the reads that lock the limits which the kinds had when the process last saw them. They
+// follow the locks of the kinds in the same round trip. A claim that may find them full first looks at its candidates
+// instead, unless it has waited in their queue.
 func (c *claim) findExpectedLimits() limits.Pending {
 	if !c.batch.ExpectsRoom && c.locking != lockInQueue {
 		return limits.Pending{}
 	}
-	return c.book.FindExpected(c.skipsLimits(), func(kind string) (keys []string) {
-		for _, t := range c.triggers {
-			if limits.KindOf(t.Trigger) != kind {
+	return c.book.FindExpected(c.skipsLockedLimits(), func(kind string) (keys []string) {
+		for _, k := range c.kinds {
+			if limits.KindOf(k.Trigger) != kind {
 				continue
 			}
-			if len(t.Sections) > 0 {
-				keys = append(keys, t.Scope.Namespace)
+			if len(k.Sections) > 0 {
+				keys = append(keys, k.Scope.Namespace)
 			}
-			if t.Scan != nil {
-				for _, job := range t.Scan.Open {
+			if k.Scan != nil {
+				for _, job := range k.Scan.Open {
 					keys = append(keys, job.LimitKey)
 				}
 			}
@@ -42,48 +42,61 @@ func (c *claim) findExpectedLimits() limits.Pending {
 	})
 }
 
-// lockLimits locks the limits of the triggers that have candidates. It takes the candidates from those whose limits it can't lock.
-func (c *claim) lockLimits(ctx context.Context, tx driver.Tx) error {
-	if c.book.IsEmpty() || !slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return len(t.lane.Candidates) > 0 }) {
-		return nil
-	}
-	if err := c.book.Lock(ctx, tx, c.skipsLimits(), c.keysOf); err != nil {
+// applyNamedLimits locks the named limits of the claim's kinds, and tells each lane how many jobs they allow.
+func (c *claim) applyNamedLimits(ctx context.Context, tx driver.Tx) error {
+	if err := c.lockLimits(ctx, tx); err != nil {
 		return err
 	}
-	for _, t := range c.triggers {
-		if !c.book.HasAllOf(t.Trigger) {
+	if err := c.catchUpWithLocks(ctx, tx); err != nil {
+		return err
+	}
+	return c.readAllowances(ctx, tx)
+}
+
+// lockLimits locks the limits of the kinds that have candidates. It takes the candidates from those whose limits it
+// can't lock.
+func (c *claim) lockLimits(ctx context.Context, tx driver.Tx) error {
+	if !slices.ContainsFunc(c.kinds, func(k *claimKind) bool { return len(k.lane.Candidates) > 0 }) {
+		return nil
+	}
+	if err := c.book.Lock(ctx, tx, c.skipsLockedLimits(), c.keysOf); err != nil {
+		return err
+	}
+	for _, k := range c.kinds {
+		if !c.book.HasAllOf(k.Trigger) {
 			c.isContended = true
-			t.wasRefused = true
-			t.dropCandidates()
+			k.wasRefused = true
+			k.dropCandidates()
 		}
 	}
 	return nil
 }
 
-// catchUpWithLocks reads the time again in a claim that may have waited for a limit. A user's transaction can hold that for long. The
-// claims behind it would otherwise use the tokens of the times when they came, and start their jobs all at once.
+// catchUpWithLocks reads the time again in a claim that may have waited for a limit. A user's transaction can hold that
+// for long. The claims behind it would otherwise use the tokens of the times when they came, and start their jobs all
+// at once.
 func (c *claim) catchUpWithLocks(ctx context.Context, tx driver.Tx) error {
-	if c.book.IsEmpty() || c.skipsLimits() {
+	if c.skipsLockedLimits() {
 		return nil
 	}
 	return c.readTime(ctx, tx)
 }
 
-func (t *claimTrigger) dropCandidates() {
-	t.lane.Candidates = nil
-	t.deepSlots = nil
-	clear(t.entries)
-	clear(t.truncated)
+func (k *claimKind) dropCandidates() {
+	k.lane.Candidates = nil
+	k.deepBuckets = nil
+	clear(k.entries)
+	clear(k.truncated)
 }
 
 // keysOf returns the keys that the candidates of a kind have in a limit per key.
 func (c *claim) keysOf(kind string) (keys []string) {
-	for _, t := range c.triggers {
-		if limits.KindOf(t.Trigger) != kind {
+	for _, k := range c.kinds {
+		if limits.KindOf(k.Trigger) != kind {
 			continue
 		}
-		for _, candidate := range t.lane.Candidates {
-			keys = append(keys, cmp.Or(candidate.LimitKey, t.Scope.Namespace))
+		for _, candidate := range k.lane.Candidates {
+			keys = append(keys, cmp.Or(candidate.LimitKey, k.Scope.Namespace))
 		}
 	}
 	return keys
@@ -91,15 +104,12 @@ func (c *claim) keysOf(kind string) (keys []string) {
 
 // readAllowances gives each lane the room of its named limits.
 func (c *claim) readAllowances(ctx context.Context, tx driver.Tx) error {
-	if c.book.IsEmpty() {
-		return nil
-	}
 	demand := map[limits.Key]int{}
-	for _, t := range c.triggers {
-		for _, limit := range c.book.LimitsOf(t.Trigger) {
-			for _, candidate := range t.lane.Candidates {
-				k := limits.KeyOf(limit, t.Scope, candidate.LimitKey)
-				demand[k] = min(demand[k]+1, c.request.Max)
+	for _, k := range c.kinds {
+		for _, limit := range c.book.LimitsOf(k.Trigger) {
+			for _, candidate := range k.lane.Candidates {
+				key := limits.KeyOf(limit, k.Scope, candidate.LimitKey)
+				demand[key] = min(demand[key]+1, c.request.Max)
 			}
 		}
 	}
@@ -107,36 +117,36 @@ func (c *claim) readAllowances(ctx context.Context, tx driver.Tx) error {
 		return err
 	}
 	c.allowances = make(map[limits.Key]*queuerules.Allowance, len(demand))
-	for k := range demand {
-		c.allowances[k] = &queuerules.Allowance{Jobs: c.book.Use(k).Room(c.now)}
+	for key := range demand {
+		c.allowances[key] = &queuerules.Allowance{Jobs: c.book.Use(key).Room(c.now)}
 	}
-	for _, t := range c.triggers {
-		for _, limit := range c.book.LimitsOf(t.Trigger) {
-			c.addAllowances(t, limit)
+	for _, k := range c.kinds {
+		for _, limit := range c.book.LimitsOf(k.Trigger) {
+			c.addAllowances(k, limit)
 		}
 	}
 	return nil
 }
 
-func (c *claim) addAllowances(t *claimTrigger, limit schema.LimitRow) {
-	for _, candidate := range t.lane.Candidates {
-		allowance := c.allowances[limits.KeyOf(limit, t.Scope, candidate.LimitKey)]
+func (c *claim) addAllowances(k *claimKind, limit schema.LimitRow) {
+	for _, candidate := range k.lane.Candidates {
+		allowance := c.allowances[limits.KeyOf(limit, k.Scope, candidate.LimitKey)]
 		if !limit.PerKey {
-			t.lane.Limits = append(t.lane.Limits, allowance)
+			k.lane.Limits = append(k.lane.Limits, allowance)
 			return
 		}
-		if known := t.lane.KeyLimits[candidate.LimitKey]; !slices.Contains(known, allowance) {
-			txn.Put(&t.lane.KeyLimits, candidate.LimitKey, append(known, allowance))
+		if known := k.lane.KeyLimits[candidate.LimitKey]; !slices.Contains(known, allowance) {
+			txn.Put(&k.lane.KeyLimits, candidate.LimitKey, append(known, allowance))
 		}
 	}
 }
 
 // isHeldBack reports whether the picks have left a candidate for which a named limit has no room.
-func (t *claimTrigger) isHeldBack() bool {
+func (k *claimKind) isHeldBack() bool {
 	isUsedUp := func(a *queuerules.Allowance) bool { return a.Jobs <= 0 }
-	return slices.ContainsFunc(t.lane.Candidates, func(job queuerules.Candidate) bool {
-		_, isLeft := t.entries[job.Number]
-		return isLeft && (slices.ContainsFunc(t.lane.Limits, isUsedUp) || slices.ContainsFunc(t.lane.KeyLimits[job.LimitKey], isUsedUp))
+	return slices.ContainsFunc(k.lane.Candidates, func(job queuerules.Candidate) bool {
+		_, isLeft := k.entries[job.Number]
+		return isLeft && (slices.ContainsFunc(k.lane.Limits, isUsedUp) || slices.ContainsFunc(k.lane.KeyLimits[job.LimitKey], isUsedUp))
 	})
 }
 
@@ -150,33 +160,35 @@ func (c *claim) hasUsedUpLimit() bool {
 	return false
 }
 
-// storeLimits ends the transaction of a claim.
+// storeLimits writes what the claim has taken from its named limits, and moves the jobs that it has left to where key
+// scans find them. Call it after the last round.
 func (c *claim) storeLimits(ctx context.Context, tx driver.Tx) error {
 	if err := c.moveLeftovers(ctx, tx); err != nil {
 		return err
 	}
-	for k := range c.allowances {
-		if u := c.book.Use(k); u.Room(c.now) == 0 {
+	for key := range c.allowances {
+		if u := c.book.Use(key); u.Room(c.now) == 0 {
 			c.retryAfter = min(c.retryAfter, u.UntilRoom(c.now))
 		}
 	}
 	return c.book.Write(ctx, tx, c.now)
 }
 
-// NoteRoom says whether named limits have held the claim back.
-func (c *claim) noteRoom(state *search.State, hasMetFullLimit bool) {
-	if c.book.IsEmpty() && !hasMetFullLimit {
+// updateRoomStreak tells later searches whether named limits have held the claim back. If the search had wrongly
+// assumed room, it must run again.
+func (c *claim) updateRoomStreak(state *search.State, hasMetFullLimit bool) {
+	if !c.hasNamedLimits() && !hasMetFullLimit {
 		return
 	}
-	hasRoom := len(c.claimed) > 0 && !hasMetFullLimit && !slices.ContainsFunc(c.triggers, (*claimTrigger).isHeldBack)
-	state.NoteRoom(hasRoom)
+	hasRoom := len(c.claimed) > 0 && !hasMetFullLimit && !slices.ContainsFunc(c.kinds, (*claimKind).isHeldBack)
+	state.UpdateRoomStreak(hasRoom)
 	c.mustSearchAgain = c.mustSearchAgain || (c.batch.ExpectsRoom && !hasRoom)
 }
 
 // hasFilledItsLimits reports whether the claim has met named limits, and has left no room in any of them.
 func (c *claim) hasFilledItsLimits() bool {
-	for k := range c.allowances {
-		if c.book.Use(k).Room(c.now) > 0 {
+	for key := range c.allowances {
+		if c.book.Use(key).Room(c.now) > 0 {
 			return false
 		}
 	}

@@ -18,21 +18,23 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// A peek is steps 2 and 3 of a claim, without locks and writes. It finds the job that a claim would take first from each trigger.
+// A peek is steps 2 and 3 of a claim, without locks and writes. It finds the job that a claim would take first from
+// each kind.
 //
-// A claim blocks the jobs that wait for their order key, so that it reads them only once. A peek can't, so it stops at maxPeeked. It
-// then returns a job that is only due: whoever claims because of it blocks the backlog, and gets the job behind it.
+// A claim blocks the jobs that wait for their order key, so that it reads them only once. A peek can't, so it stops at
+// maxPeeked. It then returns a job that is only due: whoever claims because of it blocks the backlog, and gets the job
+// behind it.
 
 const (
-	firstPeek = 8      // the first window of each trigger
-	maxPeeked = 50_000 // the windows of all triggers together, after the first round
+	firstPeek = 8      // the first window of each kind
+	maxPeeked = 50_000 // the windows of all kinds together, after the first round
 )
 
-// A peeked job is the one that a peek has found for a trigger.
+// A peeked job is the one that a peek has found for a kind.
 type peeked struct {
 	queuerules.Candidate
-	trigger schema.QueueTriggerKey
-	isGuess bool // a claim has work to do in the trigger, and may take another job or none
+	kind    schema.QueueTriggerKey
+	isGuess bool // a claim has work to do in the kind, and may take another job or none
 }
 
 // rank puts flows after other jobs, because few workers can run them.
@@ -40,13 +42,13 @@ func (p peeked) rank() int {
 	switch {
 	case p.isGuess:
 		return 2
-	case jobstep.IsFlow(p.trigger.Trigger):
+	case jobstep.IsFlow(p.kind.Trigger):
 		return 1
 	}
 	return 0
 }
 
-// Peek returns a job of each trigger of a queue from which a worker could claim at this time, the best one first.
+// Peek returns a job of each kind of a queue from which a worker could claim at this time, the best one first.
 func Peek(ctx context.Context, db driver.Reader, scope countersign.Scope, now time.Time) ([]jobqueue.JobKey, error) {
 	view, err := jobqueue.ReadAll(ctx, db, scope)
 	if err != nil {
@@ -58,7 +60,7 @@ func Peek(ctx context.Context, db driver.Reader, scope countersign.Scope, now ti
 		p.rows[row.Key()] = row
 		p.request.Definitions[row.Trigger] = row.Definition()
 	}
-	view.Triggers = slices.DeleteFunc(view.Triggers, func(t schema.QueueTriggerRow) bool { return !t.Paused.At.IsZero() })
+	view.Triggers = slices.DeleteFunc(view.Triggers, func(k schema.QueueTriggerRow) bool { return !k.Paused.At.IsZero() })
 	due, err := search.FindDue(ctx, db, view, now)
 	for window := firstPeek; err == nil && len(due) > 0; window *= windowGrowth {
 		due, err = p.round(ctx, db, due, window)
@@ -72,7 +74,7 @@ func Peek(ctx context.Context, db driver.Reader, scope countersign.Scope, now ti
 	slices.SortFunc(p.found, func(a, b peeked) int { return cmp.Or(cmp.Compare(a.rank(), b.rank()), a.Compare(b.Candidate)) })
 	keys := make([]jobqueue.JobKey, len(p.found))
 	for i, job := range p.found {
-		keys[i] = jobqueue.JobKey{Queue: job.trigger.Queue, Number: job.Number}
+		keys[i] = jobqueue.JobKey{Queue: job.kind.Queue, Number: job.Number}
 	}
 	return keys, nil
 }
@@ -90,29 +92,29 @@ func (p *peek) doubtLimited(ctx context.Context, db driver.Reader) error {
 	if len(p.found) < 2 {
 		return nil
 	}
-	triggers := make([]string, len(p.found))
+	kinds := make([]string, len(p.found))
 	for i, job := range p.found {
-		triggers[i] = job.trigger.Trigger
+		kinds[i] = job.kind.Trigger
 	}
 	book := limits.NewBook(p.request.Scope.EventStore)
-	if err := book.ReadLimits(ctx, db, triggers); err != nil {
+	if err := book.ReadLimits(ctx, db, kinds); err != nil {
 		return err
 	}
 	for i, job := range p.found {
-		p.found[i].isGuess = job.isGuess || len(book.LimitsOf(job.trigger.Trigger)) > 0
+		p.found[i].isGuess = job.isGuess || len(book.LimitsOf(job.kind.Trigger)) > 0
 	}
 	return nil
 }
 
-// round looks at a window of each trigger, and returns the triggers that need a wider one.
-func (p *peek) round(ctx context.Context, db driver.Reader, due []search.DueTrigger, window int) (open []search.DueTrigger, _ error) {
-	c := newClaim(p.request, Claimant{}, search.Batch{Triggers: due})
+// round looks at a window of each kind, and returns the kinds that need a wider one.
+func (p *peek) round(ctx context.Context, db driver.Reader, due []search.DueKind, window int) (open []search.DueKind, _ error) {
+	c := newClaim(p.request, Claimant{}, search.Batch{Kinds: due})
 	c.now = p.now
 	var windows windowReads
-	for _, t := range c.triggers {
-		c.resetTrigger(t, p.rows[t.Key()])
-		for _, section := range t.Sections {
-			windows.of(jobqueue.DueAfter, section, window).Add(t.Bounds.LookUp(t.QueueTriggerRow, section))
+	for _, k := range c.kinds {
+		c.resetKind(k, p.rows[k.Key()])
+		for _, section := range k.Sections {
+			windows.of(jobqueue.DueAfter, section, window).Add(k.Bounds.LookUp(k.QueueTriggerRow, section))
 		}
 	}
 	c.shareLimits()
@@ -120,21 +122,21 @@ func (p *peek) round(ctx context.Context, db driver.Reader, due []search.DueTrig
 		return nil, err
 	}
 	c.addCandidates(windows)
-	if err := c.readLimits(ctx, db, leaseReads{}); err != nil {
+	if err := c.readCounts(ctx, db, leaseReads{}); err != nil {
 		return nil, err
 	}
 	var guesses []peeked
-	for _, t := range c.triggers {
-		if len(t.lane.Candidates) == 0 || !t.lane.HasRoom() {
+	for _, k := range c.kinds {
+		if len(k.lane.Candidates) == 0 || !k.lane.HasRoom() {
 			continue
 		}
-		job, ok := firstToTake(t)
+		job, ok := firstToTake(k)
 		switch {
-		case ok && (!job.isGuess || len(t.truncated) == 0):
+		case ok && (!job.isGuess || len(k.truncated) == 0):
 			p.found = append(p.found, job)
-		case len(t.truncated) > 0:
-			open = append(open, t.DueTrigger)
-			guesses = append(guesses, peeked{Candidate: t.lane.Candidates[0], trigger: t.Key(), isGuess: true})
+		case len(k.truncated) > 0:
+			open = append(open, k.DueKind)
+			guesses = append(guesses, peeked{Candidate: k.lane.Candidates[0], kind: k.Key(), isGuess: true})
 		}
 	}
 	if len(open)*window*windowGrowth > maxPeeked {
@@ -144,18 +146,19 @@ func (p *peek) round(ctx context.Context, db driver.Reader, due []search.DueTrig
 	return open, nil
 }
 
-// firstToTake asks the rule for the trigger's first pick, and takes no room. If the rule would only quarantine a job, that is a guess.
-func firstToTake(t *claimTrigger) (job peeked, ok bool) {
-	isExhausted := func(c queuerules.Candidate) bool { return c.Attempt >= t.lane.Settings.AttemptLimit }
-	if i := slices.IndexFunc(t.lane.Candidates, isExhausted); i >= 0 {
-		job = peeked{Candidate: t.lane.Candidates[i], trigger: t.Key(), isGuess: true}
+// firstToTake asks the rule for the kind's first pick, and takes no room. If the rule would only quarantine a job, that
+// is a guess.
+func firstToTake(k *claimKind) (job peeked, ok bool) {
+	isExhausted := func(c queuerules.Candidate) bool { return c.Attempt >= k.lane.Settings.AttemptLimit }
+	if i := slices.IndexFunc(k.lane.Candidates, isExhausted); i >= 0 {
+		job = peeked{Candidate: k.lane.Candidates[i], kind: k.Key(), isGuess: true}
 		ok = true
 	}
-	lane := t.lane
+	lane := k.lane
 	lane.Candidates = slices.DeleteFunc(slices.Clone(lane.Candidates), isExhausted)
 	lane.Admit = func(c queuerules.Candidate) bool {
 		if !ok || job.isGuess {
-			job = peeked{Candidate: c, trigger: t.Key()}
+			job = peeked{Candidate: c, kind: k.Key()}
 			ok = true
 		}
 		return false

@@ -15,30 +15,31 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// The due index orders the jobs of a limit key by number, so those that were requeued stand first, although they may be the last to run.
-// If such a job is in a full window, the next jobs of the key can be anywhere behind it.
+// The due index orders the jobs of a limit key by number, so those that were requeued stand first, although they may be
+// the last to run. If such a job is in a full window, the next jobs of the key can be anywhere behind it.
 //
-//  1. The claim reads more of the slot. No job ranks before its number, so those that rank before the last number read are in their final
-//     order. It reads until that is half of them, or the slot ends.
+//  1. The claim reads more of the key bucket. No job ranks before its number, so those that rank before the last number
+//     read are in their final order. It reads until that is half of them, or the key bucket ends.
 //  2. If these are many, the process remembers their order. Jobs that are requeued later rank behind them all.
-//  3. Later claims look up the first remembered jobs, and forget those that have left. When too few remain, they go back to step 1.
+//  3. Later claims look up the first remembered jobs, and forget those that have left. When too few remain, they go
+//     back to step 1.
 //
 // So a process reads each job a few times, and not once for each claim.
 const (
-	shortSlot         = 32      // jobs that step 1 reads first. Their order is not worth remembering
+	shortBucket       = 32      // jobs that step 1 reads first. Their order is not worth remembering
 	maxRememberedJobs = 500_000 // in a scope
 )
 
 var candidateAt = table.With(schema.OccurrenceAt, table.Show(jobqueue.CandidateColumns))
 
-// A slotKey names a slot of a trigger.
-type slotKey struct {
-	trigger schema.QueueTriggerKey
-	slot    schema.Slot
+// A bucketKey names a key bucket of a kind.
+type bucketKey struct {
+	kind   schema.QueueTriggerKey
+	bucket schema.Slot
 }
 
-func slotKeyOf(job schema.OccurrenceRow) slotKey {
-	return slotKey{job.QueueTrigger(), search.SlotOf(job)}
+func bucketKeyOf(job schema.OccurrenceRow) bucketKey {
+	return bucketKey{job.QueueTrigger(), search.SlotOf(job)}
 }
 
 // A rankedJob is no longer the same once its job has been requeued again.
@@ -52,25 +53,25 @@ func (j rankedJob) compare(other rankedJob) int {
 	return cmp.Or(cmp.Compare(j.rank, other.rank), cmp.Compare(j.number, other.number))
 }
 
-// slotOrders are what step 2 remembers. They are safe for concurrent use, and the zero value is empty.
-type slotOrders struct {
+// bucketOrders are what step 2 remembers. They are safe for concurrent use, and the zero value is empty.
+type bucketOrders struct {
 	mu     sync.Mutex
-	orders map[slotKey][]rankedJob // no slice is changed in place
-	jobs   int                     // in all of them
+	orders map[bucketKey][]rankedJob // no slice is changed in place
+	jobs   int                       // in all of them
 }
 
-func (o *slotOrders) of(key slotKey) []rankedJob {
+func (o *bucketOrders) of(key bucketKey) []rankedJob {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.orders[key]
 }
 
-func (o *slotOrders) remember(key slotKey, order []rankedJob) {
+func (o *bucketOrders) remember(key bucketKey, order []rankedJob) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.jobs -= len(o.orders[key])
 	delete(o.orders, key)
-	if len(order) <= shortSlot {
+	if len(order) <= shortBucket {
 		return
 	}
 	if o.jobs+len(order) > maxRememberedJobs {
@@ -81,18 +82,18 @@ func (o *slotOrders) remember(key slotKey, order []rankedJob) {
 	o.jobs += len(order)
 }
 
-// A slotWindow is the first jobs of a slot.
-type slotWindow struct {
-	key  slotKey
+// A bucketWindow is the first jobs of a key bucket.
+type bucketWindow struct {
+	key  bucketKey
 	jobs []schema.OccurrenceRow
 }
 
 // sortWindows puts the jobs that run next into the windows that need it. size is that of a full window.
-func (o *slotOrders) sortWindows(ctx context.Context, db driver.Reader, windows []*slotWindow, size int) (err error) {
-	unsorted := slices.DeleteFunc(slices.Clone(windows), func(w *slotWindow) bool {
+func (o *bucketOrders) sortWindows(ctx context.Context, db driver.Reader, windows []*bucketWindow, size int) (err error) {
+	unsorted := slices.DeleteFunc(slices.Clone(windows), func(w *bucketWindow) bool {
 		return len(w.jobs) < size || !slices.ContainsFunc(w.jobs, isRequeued)
 	})
-	for limit := max(shortSlot, 2*size); len(unsorted) > 0 && err == nil; limit *= 2 {
+	for limit := max(shortBucket, 2*size); len(unsorted) > 0 && err == nil; limit *= 2 {
 		unsorted, err = o.sortWithin(ctx, db, unsorted, limit)
 	}
 	return err
@@ -101,8 +102,8 @@ func (o *slotOrders) sortWindows(ctx context.Context, db driver.Reader, windows 
 func isRequeued(job schema.OccurrenceRow) bool { return job.RequeuedRank() != 0 }
 
 // sortWithin reads so many jobs for each window, and returns the windows for which that was not enough.
-func (o *slotOrders) sortWithin(ctx context.Context, db driver.Reader, windows []*slotWindow, limit int) (unsorted []*slotWindow, _ error) {
-	scanned := table.Find(jobsInSlot)
+func (o *bucketOrders) sortWithin(ctx context.Context, db driver.Reader, windows []*bucketWindow, limit int) (unsorted []*bucketWindow, _ error) {
+	scanned := table.Find(jobsInBucket)
 	scanned.Limit = limit
 	recalled := table.Find(candidateAt)
 	orders := make([][]rankedJob, len(windows))
@@ -112,22 +113,22 @@ func (o *slotOrders) sortWithin(ctx context.Context, db driver.Reader, windows [
 			scanned.Add(w.jobs[0])
 		}
 		for _, job := range orders[i][:min(limit, len(orders[i]))] {
-			recalled.Add(schema.OccurrenceRowAt(w.key.trigger.Queue, job.number))
+			recalled.Add(schema.OccurrenceRowAt(w.key.kind.Queue, job.number))
 		}
 	}
 	if err := db.Read(ctx, &scanned.Read, &recalled.Read); err != nil {
 		return nil, err
 	}
-	found := map[slotKey][]schema.OccurrenceRow{}
+	found := map[bucketKey][]schema.OccurrenceRow{}
 	for _, job := range slices.Concat(scanned.Rows(), recalled.Rows()) {
-		found[slotKeyOf(job)] = append(found[slotKeyOf(job)], job)
+		found[bucketKeyOf(job)] = append(found[bucketKeyOf(job)], job)
 	}
 	for i, w := range windows {
 		var isSorted bool
 		if orders[i] == nil {
-			isSorted = o.noteScanned(w, found[w.key], limit)
+			isSorted = o.applyScanned(w, found[w.key], limit)
 		} else {
-			isSorted = o.noteRecalled(w, found[w.key], orders[i], limit)
+			isSorted = o.applyRecalled(w, found[w.key], orders[i], limit)
 		}
 		if !isSorted {
 			unsorted = append(unsorted, w)
@@ -136,8 +137,8 @@ func (o *slotOrders) sortWithin(ctx context.Context, db driver.Reader, windows [
 	return unsorted, nil
 }
 
-// noteScanned has steps 1 and 2. Beyond maxWindow, it sorts what it has.
-func (o *slotOrders) noteScanned(w *slotWindow, jobs []schema.OccurrenceRow, limit int) (isSorted bool) {
+// applyScanned has steps 1 and 2. Beyond maxWindow, it sorts what it has.
+func (o *bucketOrders) applyScanned(w *bucketWindow, jobs []schema.OccurrenceRow, limit int) (isSorted bool) {
 	byRank := indexByRank(jobs)
 	order := slices.SortedFunc(maps.Keys(byRank), rankedJob.compare)
 	if len(jobs) == limit && limit < maxWindow {
@@ -151,8 +152,8 @@ func (o *slotOrders) noteScanned(w *slotWindow, jobs []schema.OccurrenceRow, lim
 	return true
 }
 
-// noteRecalled is step 3.
-func (o *slotOrders) noteRecalled(w *slotWindow, jobs []schema.OccurrenceRow, order []rankedJob, limit int) (isSorted bool) {
+// applyRecalled is step 3.
+func (o *bucketOrders) applyRecalled(w *bucketWindow, jobs []schema.OccurrenceRow, order []rankedJob, limit int) (isSorted bool) {
 	byRank := indexByRank(jobs)
 	limit = min(limit, len(order))
 	var waiting []rankedJob
@@ -179,7 +180,7 @@ func indexByRank(jobs []schema.OccurrenceRow) map[rankedJob]schema.OccurrenceRow
 }
 
 // fill replaces the window's jobs with the first of some others.
-func (w *slotWindow) fill(byRank map[rankedJob]schema.OccurrenceRow) {
+func (w *bucketWindow) fill(byRank map[rankedJob]schema.OccurrenceRow) {
 	order := slices.SortedFunc(maps.Keys(byRank), rankedJob.compare)
 	w.jobs = w.jobs[:min(len(w.jobs), len(order))]
 	for i := range w.jobs {

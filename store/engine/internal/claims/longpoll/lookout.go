@@ -15,7 +15,7 @@ import (
 )
 
 // Idle workers can all differ, as when each tenant has its own. Then each group of the [Room] has one claim, and would poll by
-// itself. So the groups of an event store share a lookout: one search of all its queues and triggers, which leases nothing. A group
+// itself. So the groups of an event store share a lookout: one search of all its queues and kinds, which leases nothing. A group
 // polls only if the report of that search has a due job for it. Whichever claim finds the report outdated makes the next one.
 
 // groupsForLookout is how many groups an event store must have before a lookout saves statements.
@@ -29,7 +29,7 @@ type report struct {
 }
 
 func (r *report) mayHaveJobFor(req occurrence.ClaimOccurrences) bool {
-	return r.IsPartial || slices.ContainsFunc(r.Due[req.Scope], func(trigger string) bool { return search.WantsTrigger(req, trigger) })
+	return r.IsPartial || slices.ContainsFunc(r.Due[req.Scope], func(kind string) bool { return search.WantsKind(req, kind) })
 }
 
 // answers reports whether a claim can go by the report. r can be nil. The claim has been listening for notices since listensAt.
@@ -90,7 +90,7 @@ func (w *waiter) currentReport(ctx context.Context, all *waitingGroups, groups i
 	return r, err
 }
 
-// lookOut makes a report of an event store. It gives up beyond most due triggers: the polls of the groups are cheaper then.
+// lookOut makes a report of an event store. It gives up beyond most due kinds: the polls of the groups are cheaper then.
 func (w *waiter) lookOut(ctx context.Context, whole countersign.Scope, most int) (_ *report, err error) {
 	r := &report{lull: w.listen(whole.EventStore)}
 	r.beganAt = w.room.clock.Add(1)

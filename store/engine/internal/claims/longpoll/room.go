@@ -60,15 +60,15 @@ type waitingGroups struct {
 // A groupKey has all of a request that decides whether a poll finds anything.
 type groupKey struct {
 	scope  countersign.Scope
-	wanted string // the triggers, the definitions and the limits, in JSON
+	wanted string // the kinds, the definitions and the limits, in JSON
 	worker string // only in step 5
 
 	isWithinQueue bool // its polls don't confirm the limits
 }
 
 func groupKeyOf(req occurrence.ClaimOccurrences) groupKey {
-	triggers := slices.Compact(slices.Sorted(slices.Values(req.Triggers)))
-	wanted := occurrence.ClaimOccurrences{Triggers: triggers}
+	kinds := slices.Compact(slices.Sorted(slices.Values(req.Triggers)))
+	wanted := occurrence.ClaimOccurrences{Triggers: kinds}
 	if len(req.Definitions) > 0 {
 		wanted.Definitions = req.Definitions
 	}
@@ -277,7 +277,7 @@ func (w *waiter) pollForGroup(ctx context.Context, g *claimGroup) ([]occurrence.
 	}
 
 	claimed, next, err := w.inTurn(ctx, g, func() ([]occurrence.Claimed, time.Duration, error) { return w.poll(ctx, g) })
-	isInconclusive := errors.Is(err, lease.ErrTriggerLocked)
+	isInconclusive := errors.Is(err, lease.ErrKindLocked)
 	next, err = w.pauses.After(next, err)
 	if len(claimed) > 0 || err != nil {
 		return claimed, err
@@ -303,7 +303,7 @@ func (w *waiter) pollAtEnd(ctx context.Context, g *claimGroup) ([]occurrence.Cla
 		}
 		return w.poll(ctx, g)
 	})
-	if errors.Is(err, lease.ErrTriggerLocked) {
+	if errors.Is(err, lease.ErrKindLocked) {
 		return nil, nil
 	}
 	return claimed, err

@@ -15,64 +15,64 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// Backlogs implements [jobhost.Backlogs] for the scope and the triggers of a claim.
+// Backlogs implements [jobhost.Backlogs] for the scope and the kinds of a claim.
 type Backlogs struct {
 	Source
 	Request occurrence.ClaimOccurrences
 }
 
-// Find implements [jobhost.Backlogs]. Like a claim, it reads no idle trigger of a large scope.
+// Find implements [jobhost.Backlogs]. Like a claim, it reads no idle kind of a large scope.
 func (b Backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 	view, err := b.State.view.ReadSmall(ctx, b.Handle.DB, func(jobqueue.View) []*driver.Read { return nil })
 	if err != nil {
 		return nil, err
 	}
 	if view.IsLarge() {
-		view, err = b.readDueTriggers(ctx, view)
+		view, err = b.readDueKinds(ctx, view)
 		if err != nil {
 			return nil, err
 		}
 	}
-	var triggers []schema.QueueTriggerRow
+	var kinds []schema.QueueTriggerRow
 	for _, row := range view.Triggers {
-		if WantsTrigger(b.Request, row.Trigger) {
-			triggers = append(triggers, row)
+		if WantsKind(b.Request, row.Trigger) {
+			kinds = append(kinds, row)
 		}
 	}
 	now, err := b.Handle.DB.Now(ctx)
 	if err != nil {
 		return nil, err
 	}
-	triggers, err = withDueJobs(ctx, b.Handle.DB, triggers, now)
+	kinds, err = withDueJobs(ctx, b.Handle.DB, kinds, now)
 	if err != nil {
 		return nil, err
 	}
-	dueJobs, err := counts.DueJobs(ctx, b.Handle.DB, triggers, now)
+	dueJobs, err := counts.DueJobs(ctx, b.Handle.DB, kinds, now)
 	if err != nil {
 		return nil, err
 	}
-	compensated, err := readCompensated(ctx, b.Handle.DB, triggers)
+	compensated, err := readCompensated(ctx, b.Handle.DB, kinds)
 	if err != nil {
 		return nil, err
 	}
-	named, gaps, err := b.readNamedWaits(ctx, view, triggers, now)
+	named, gaps, err := b.readNamedWaits(ctx, view, kinds, now)
 	if err != nil {
 		return nil, err
 	}
 	var all []jobhost.Backlog
-	for _, t := range triggers {
-		due := dueJobs[t.Key()]
+	for _, k := range kinds {
+		due := dueJobs[k.Key()]
 		if due == 0 {
 			continue
 		}
-		backlog := jobhost.Backlog{Scope: view.Scopes[t.Queue], Trigger: t.Trigger, Jobs: min(due, occurrence.MaxCount)}
-		limiting := t
-		if row := compensated[jobqueue.CompensatedKey(t.Key())]; row.RateLimit.Count > 0 {
+		backlog := jobhost.Backlog{Scope: view.Scopes[k.Queue], Trigger: k.Trigger, Jobs: min(due, occurrence.MaxCount)}
+		limiting := k
+		if row := compensated[jobqueue.CompensatedKey(k.Key())]; row.RateLimit.Count > 0 {
 			limiting = row
 		}
-		backlog.Gaps = withRate(gaps[t.Key()], limiting.RateLimit, "")
-		namedWait, hasNamedTime := named[t.Key()]
-		if (limiting.RateLimit.Count > 0 || hasNamedTime) && limiting.Paused.At.IsZero() && t.Paused.At.IsZero() {
+		backlog.Gaps = withRate(gaps[k.Key()], limiting.RateLimit, "")
+		namedWait, hasNamedTime := named[k.Key()]
+		if (limiting.RateLimit.Count > 0 || hasNamedTime) && limiting.Paused.At.IsZero() && k.Paused.At.IsZero() {
 			_, backlog.Wait = limiting.Bucket().Tokens(now)
 			backlog.Wait = max(backlog.Wait, namedWait)
 			backlog.NextAt = now.Add(backlog.Wait).UTC()
@@ -96,23 +96,23 @@ func withRate(gaps jobhost.Gaps, rate occurrence.RateLimit, sharedLimit string) 
 	return gaps
 }
 
-// readNamedWaits returns how long it takes until the rates and pauses of named limits let the next job of each trigger begin. It leaves
-// out the triggers that have neither. It also returns the gaps of those rates.
-func (b Backlogs) readNamedWaits(ctx context.Context, view jobqueue.View, triggers []schema.QueueTriggerRow, now time.Time) (map[schema.QueueTriggerKey]time.Duration, map[schema.QueueTriggerKey]jobhost.Gaps, error) {
+// readNamedWaits returns how long it takes until the rates and pauses of named limits let the next job of each kind
+// begin. It leaves out the kinds that have neither. It also returns the gaps of those rates.
+func (b Backlogs) readNamedWaits(ctx context.Context, view jobqueue.View, kinds []schema.QueueTriggerRow, now time.Time) (map[schema.QueueTriggerKey]time.Duration, map[schema.QueueTriggerKey]jobhost.Gaps, error) {
 	seen := b.Limits.Of(b.Request.Scope.EventStore)
-	triggers = slices.DeleteFunc(slices.Clone(triggers), func(t schema.QueueTriggerRow) bool { return !seen.Has(t.Trigger) })
-	if len(triggers) == 0 {
+	kinds = slices.DeleteFunc(slices.Clone(kinds), func(kind schema.QueueTriggerRow) bool { return !seen.Has(kind.Trigger) })
+	if len(kinds) == 0 {
 		return nil, nil, nil
 	}
 	s := New(b.Source, b.Request, nil)
 	var names []string
-	for _, t := range triggers {
-		names = append(names, t.Trigger)
+	for _, kind := range kinds {
+		names = append(names, kind.Trigger)
 	}
 	if _, err := s.readRooms(ctx, names, now); err != nil {
 		return nil, nil, err
 	}
-	scans, err := s.scanForOneKey(ctx, view, triggers, now)
+	scans, err := s.scanForOneKey(ctx, view, kinds, now)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -121,7 +121,7 @@ func (b Backlogs) readNamedWaits(ctx context.Context, view jobqueue.View, trigge
 	for _, k := range scans {
 		var waitsOfKeys []time.Duration
 		for _, u := range k.full {
-			gaps[k.Trigger.Key()] = withRate(gaps[k.Trigger.Key()], u.Options.RateLimit, "")
+			gaps[k.Kind.Key()] = withRate(gaps[k.Kind.Key()], u.Options.RateLimit, "")
 			if wait := u.Wait(now); wait > 0 {
 				waitsOfKeys = append(waitsOfKeys, wait)
 			}
@@ -129,32 +129,32 @@ func (b Backlogs) readNamedWaits(ctx context.Context, view jobqueue.View, trigge
 		hasRoom := len(k.Open) > 0 || len(k.openPlain) > 0
 		switch {
 		case len(waitsOfKeys) > 0 && !hasRoom:
-			waits[k.Trigger.Key()] = slices.Min(waitsOfKeys)
+			waits[k.Kind.Key()] = slices.Min(waitsOfKeys)
 		case hasRoom: // perhaps only since the last claim
-			waits[k.Trigger.Key()] = 0
+			waits[k.Kind.Key()] = 0
 		}
 	}
-	for _, t := range triggers {
-		for _, key := range keysWithoutKey(s.book, t.Trigger) {
+	for _, kind := range kinds {
+		for _, key := range keysWithoutKey(s.book, kind.Trigger) {
 			u := s.book.Use(key)
-			gaps[t.Key()] = withRate(gaps[t.Key()], u.Options.RateLimit, key.Limit)
+			gaps[kind.Key()] = withRate(gaps[kind.Key()], u.Options.RateLimit, key.Limit)
 			if u.Wait(now) > 0 || u.Options.RateLimit.Count > 0 {
-				waits[t.Key()] = max(waits[t.Key()], u.Wait(now))
+				waits[kind.Key()] = max(waits[kind.Key()], u.Wait(now))
 			}
 		}
 	}
 	return waits, gaps, nil
 }
 
-// scanForOneKey scans the triggers that have a limit per key, each until a key has room.
-func (s *Search) scanForOneKey(ctx context.Context, view jobqueue.View, triggers []schema.QueueTriggerRow, now time.Time) (scans []*KeyScan, _ error) {
-	view.Triggers = slices.DeleteFunc(slices.Clone(triggers), func(t schema.QueueTriggerRow) bool { return len(limitsPerKey(s.book, t.Trigger)) == 0 })
+// scanForOneKey scans the kinds that have a limit per key, each until a key has room.
+func (s *Search) scanForOneKey(ctx context.Context, view jobqueue.View, kinds []schema.QueueTriggerRow, now time.Time) (scans []*KeyScan, _ error) {
+	view.Triggers = slices.DeleteFunc(slices.Clone(kinds), func(kind schema.QueueTriggerRow) bool { return len(limitsPerKey(s.book, kind.Trigger)) == 0 })
 	due, err := FindDue(ctx, s.Handle.DB, view, now)
 	if err != nil {
 		return nil, err
 	}
-	for _, t := range due {
-		k := newKeyScan(&t, s.State.rotationOf(t.Key()), 1)
+	for _, kind := range due {
+		k := newKeyScan(&kind, s.State.rotationOf(kind.Key()), 1)
 		k.mayPass = math.MaxInt
 		scans = append(scans, k)
 	}
@@ -162,9 +162,9 @@ func (s *Search) scanForOneKey(ctx context.Context, view jobqueue.View, triggers
 }
 
 // HasJobs implements [jobhost.JobFinder].
-func (b Backlogs) HasJobs(ctx context.Context, triggers []string) (bool, error) {
+func (b Backlogs) HasJobs(ctx context.Context, kinds []string) (bool, error) {
 	req := b.Request
-	req.Triggers = triggers
+	req.Triggers = kinds
 	req.Max = 1
 	search := New(b.Source, req, &KeyRounds{})
 	defer search.RestoreStalled()
@@ -172,11 +172,12 @@ func (b Backlogs) HasJobs(ctx context.Context, triggers []string) (bool, error) 
 	return len(batches) > 0, err
 }
 
-// readCompensated returns the triggers whose rate limits also hold for some of these, because they are their compensations.
-func readCompensated(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow) (map[schema.QueueTriggerKey]schema.QueueTriggerRow, error) {
+// readCompensated returns the kinds whose rate limits also hold for some of these, because they are their
+// compensations.
+func readCompensated(ctx context.Context, db driver.Reader, kinds []schema.QueueTriggerRow) (map[schema.QueueTriggerKey]schema.QueueTriggerRow, error) {
 	read := table.Find(jobqueue.QueueTriggerByID)
-	for _, t := range triggers {
-		if key := jobqueue.CompensatedKey(t.Key()); key != t.Key() {
+	for _, k := range kinds {
+		if key := jobqueue.CompensatedKey(k.Key()); key != k.Key() {
 			read.Add(schema.QueueTriggerRow{Queue: key.Queue, Trigger: key.Trigger})
 		}
 	}
@@ -193,14 +194,14 @@ func readCompensated(ctx context.Context, db driver.Reader, triggers []schema.Qu
 	return rows, nil
 }
 
-// readDueTriggers returns the triggers of a large scope that the wake index has due jobs of.
-func (b Backlogs) readDueTriggers(ctx context.Context, large jobqueue.View) (jobqueue.View, error) {
+// readDueKinds returns the kinds of a large scope that the wake index has due jobs of.
+func (b Backlogs) readDueKinds(ctx context.Context, large jobqueue.View) (jobqueue.View, error) {
 	now, err := b.Handle.DB.Now(ctx)
 	if err != nil {
 		return jobqueue.View{}, err
 	}
 	var keys []schema.QueueTriggerKey
-	filter := newTriggerFilter(b.Request, large.OnlyQueue(b.Request.Scope))
+	filter := newKindFilter(b.Request, large.OnlyQueue(b.Request.Scope))
 	scan := newWakeScan(b.Handle.DB, filter, &b.State.largeScopeOf(b.Request.Triggers, nil).stops, firstReady, now)
 	for scan.hasMoreTimers || scan.hasMoreReady() {
 		var jobs []schema.OccurrenceRow
@@ -220,14 +221,14 @@ func (b Backlogs) readDueTriggers(ctx context.Context, large jobqueue.View) (job
 	return jobqueue.ReadView(ctx, b.Handle.DB, b.Request.Scope, slices.Compact(keys))
 }
 
-// withDueJobs leaves out the triggers whose waiting jobs are all for later, so that those are not counted.
-func withDueJobs(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, now time.Time) ([]schema.QueueTriggerRow, error) {
+// withDueJobs leaves out the kinds whose waiting jobs are all for later, so that those are not counted.
+func withDueJobs(ctx context.Context, db driver.Reader, kinds []schema.QueueTriggerRow, now time.Time) ([]schema.QueueTriggerRow, error) {
 	heads := table.Find(firstInPhase)
 	heads.Limit = 1
 	var none LowerBounds
-	for _, t := range triggers {
-		heads.Add(none.LookUp(t, none.firstSection()))
-		heads.Add(none.LookUp(t, schema.DelayedSection))
+	for _, k := range kinds {
+		heads.Add(none.LookUp(k, none.firstSection()))
+		heads.Add(none.LookUp(k, schema.DelayedSection))
 	}
 	if err := db.Read(ctx, &heads.Read); err != nil {
 		return nil, err
@@ -238,5 +239,5 @@ func withDueJobs(ctx context.Context, db driver.Reader, triggers []schema.QueueT
 			isDue[row.QueueTrigger()] = true
 		}
 	}
-	return slices.DeleteFunc(triggers, func(t schema.QueueTriggerRow) bool { return !isDue[t.Key()] }), nil
+	return slices.DeleteFunc(kinds, func(k schema.QueueTriggerRow) bool { return !isDue[k.Key()] }), nil
 }

@@ -10,12 +10,12 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// Many tenants can share a few limit keys. While these are full, each search probes all tenants and finds nothing, and a worker searches
-// again whenever it has claimed a job. So a search that was stopped only by full keys leaves them in a [blockade], and the next ones read
-// those keys first. If all are still full, they search no tenant.
+// Many tenants can share a few limit keys. While these are full, each search probes all tenants and finds nothing, and
+// a worker searches again whenever it has claimed a job. So a search that was stopped only by full keys leaves them in
+// a [blockade], and the next ones read those keys first. If all are still full, they search no tenant.
 //
-// A job with another key can have come meanwhile, so a claim that has heeded a blockade searches again when that ends. A blockade lasts
-// just long enough that such searches take a tenth of the time.
+// A job with another key can have come meanwhile, so a claim that has heeded a blockade searches again when that ends.
+// A blockade lasts just long enough that such searches take a tenth of the time.
 const (
 	blockadePerSearch = 9 // times as long as its search
 	longestBlockade   = txn.IdlePause / 4
@@ -24,7 +24,7 @@ const (
 // A blockade is the keys that have held back all due jobs of a large scope. It does not change once it is shared.
 type blockade struct {
 	keys   map[limits.Key]int // with a demand of 1
-	kinds  map[string]bool    // of the triggers that wait for them
+	kinds  map[string]bool    // of the kinds that wait for them
 	endsAt time.Time
 }
 
@@ -32,23 +32,25 @@ type blockade struct {
 type blockadeDraft struct {
 	blockade
 	began time.Time
-	// unexplained counts the triggers that were set aside for another reason, which can end at any moment.
+	// unexplained counts the kinds that were set aside for another reason, which can end at any moment.
 	unexplained int
 }
 
-// explain follows [Search.SetAside] for a trigger whose scan has found no key with room.
+// explain adds the full keys of a scan that has found no key with room to the draft. Call it after [Search.SetAside]
+// for that kind.
 func (d *blockadeDraft) explain(scan *KeyScan) {
 	if len(scan.rest) > 0 || scan.isResumed || len(scan.full) == 0 { // it has not seen all keys
 		return
 	}
 	d.unexplained--
-	txn.Put(&d.kinds, scan.Trigger.Trigger, true)
+	txn.Put(&d.kinds, scan.Kind.Trigger, true)
 	for _, u := range scan.full {
 		txn.Put(&d.keys, limits.Key{Limit: u.Row.Limit, Key: u.Row.Key}, 1)
 	}
 }
 
-// keepBlockade follows a search of a large scope that has found nothing.
+// keepBlockade saves the draft for the next searches, if only full keys have stopped this one. Call it after a search
+// of a large scope has found nothing.
 func (s *Search) keepBlockade() {
 	d := s.draft
 	if s.shortcut.isOpen() || d.unexplained > 0 || len(d.keys) == 0 || len(d.keys) > maxFullKeys {
@@ -84,7 +86,7 @@ func (s *Search) isBlocked(ctx context.Context, b *blockade, now time.Time) (boo
 		}
 	}
 	for key := range b.keys {
-		s.noteNoRoom(book.Use(key), now)
+		s.addFullKey(book.Use(key), now)
 	}
 	s.Next = min(s.Next, max(time.Until(b.endsAt), 0))
 	return true, nil

@@ -9,34 +9,35 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A scan passes over a bounded number of full keys, so that they can't slow down a claim that has other work. Mostly it sees all keys, or
-// enough with room. Otherwise three things ensure that no job is overlooked:
+// A scan passes over a bounded number of full keys, so that they can't slow down a claim that has other work. Mostly it
+// sees all keys, or enough with room. Otherwise three things ensure that no job is overlooked:
 //
-//   - The next scan of the process goes on where this one has ended. It also looks at the keys that were served last, so those keep
-//     their pace meanwhile, and at the first job of the trigger if its priority is higher than where the scan goes on.
-//   - These scans also look at the keys with room that the last one had. A claim may have room for only one of them, and the others must
-//     still be there when their turn comes, wherever the round is then.
-//   - A claim that finds nothing searches again, until it has gone round all keys from the beginning. One that can wait pauses between
-//     these steps. So only an empty claim costs more with each full key that has jobs.
+//   - The next scan of the process goes on where this one has ended. It also looks at the keys that were served last,
+//     so those keep their pace meanwhile, and at the first job of the kind if its priority is higher than where the
+//     scan goes on.
+//   - These scans also look at the keys with room that the last one had. A claim may have room for only one of them,
+//     and the others must still be there when their turn comes, wherever the round is then.
+//   - A claim that finds nothing searches again, until it has gone round all keys from the beginning. One that can wait
+//     pauses between these steps. So only an empty claim costs more with each full key that has jobs.
 
-// A keyRotation is what a process remembers of the keys of a trigger. It is safe for concurrent use.
+// A keyRotation is what a process remembers of the keys of a kind. It is safe for concurrent use.
 type keyRotation struct {
 	mu     sync.Mutex
 	stops  []schema.Slot          // that had a backlog, ascending
-	resume []slotRange            // what is left of a round, or nil
-	served []schema.OccurrenceRow // a job of each slot that the last claim has served during that round
-	open   []schema.OccurrenceRow // and of the next slots in turn that had room
+	resume []bucketRange          // what is left of a round, or nil
+	served []schema.OccurrenceRow // a job of each key bucket that the last claim has served during that round
+	open   []schema.OccurrenceRow // and of the next key buckets in turn that had room
 
 	keysSeen, jobsPerKey int // by the last scan
-	leastWanted          int // open keys. It grows while all that scans find wait for their order keys
+	minWanted            int // open keys. It grows while all that scans find wait for their order keys
 }
 
 const (
-	mostWanted  = 512 // bounds leastWanted
-	mostCarried = 64  // bounds open
+	maxWanted  = 512 // bounds minWanted
+	maxCarried = 64  // bounds open
 )
 
-// maxRotations bounds the triggers whose rotations a scope remembers.
+// maxRotations bounds the kinds whose rotations a scope remembers.
 const maxRotations = 10_000
 
 func (s *State) rotationOf(key schema.QueueTriggerKey) *keyRotation {
@@ -52,7 +53,7 @@ func (s *State) rotationOf(key schema.QueueTriggerKey) *keyRotation {
 }
 
 // stopsIn returns the first n stops in a range, apart from its end.
-func (r *keyRotation) stopsIn(within slotRange, n int) []schema.Slot {
+func (r *keyRotation) stopsIn(within bucketRange, n int) []schema.Slot {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	first, _ := slices.BinarySearch(r.stops, within.after+1)
@@ -60,7 +61,7 @@ func (r *keyRotation) stopsIn(within slotRange, n int) []schema.Slot {
 	return slices.Clone(r.stops[first:max(first, min(end, first+n))])
 }
 
-// pass notes that no slot between two has jobs, and whether the second one has a backlog.
+// pass notes that no key bucket between two has jobs, and whether the second one has a backlog.
 func (r *keyRotation) pass(from, to schema.Slot, hasBacklog bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -73,7 +74,7 @@ func (r *keyRotation) pass(from, to schema.Slot, hasBacklog bool) {
 	}
 }
 
-func (r *keyRotation) resumeAt(rest []slotRange) {
+func (r *keyRotation) resumeAt(rest []bucketRange) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.resume = slices.Clone(rest)
@@ -82,11 +83,12 @@ func (r *keyRotation) resumeAt(rest []slotRange) {
 func (r *keyRotation) wantAtLeast(keys int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.leastWanted = min(max(r.leastWanted, keys), mostWanted)
+	r.minWanted = min(max(r.minWanted, keys), maxWanted)
 }
 
-// noteEnd follows a scan. If it has enough keys, the claim decides how it goes on.
-func (k *KeyScan) noteEnd() {
+// saveProgress remembers where the kind's next scan goes on. If this scan has found enough keys, the claim decides that
+// instead.
+func (k *KeyScan) saveProgress() {
 	k.rotation.mu.Lock()
 	k.rotation.keysSeen = k.keysSeen()
 	k.rotation.jobsPerKey = k.jobsPerKey
@@ -104,14 +106,15 @@ func (k *KeyScan) toCarry() []schema.OccurrenceRow {
 		return nil
 	}
 	open := slices.SortedFunc(slices.Values(k.Open), k.compareTurns)
-	return open[:min(len(open), mostCarried)]
+	return open[:min(len(open), maxCarried)]
 }
 
 // HasExtraKeys reports whether the scan has also looked at keys that are out of turn.
 func (k *KeyScan) HasExtraKeys() bool { return len(k.extra) > 0 }
 
-// ForgetIdleSlots follows a claim that has read the open slots. Later scans need not carry those that had no job to give.
-func (k *KeyScan) ForgetIdleSlots(hasJobs map[schema.Slot]bool) {
+// ForgetIdleBuckets keeps later scans from carrying the key buckets that had no job to give. Call it after a claim has
+// read the open buckets.
+func (k *KeyScan) ForgetIdleBuckets(hasJobs map[schema.Slot]bool) {
 	isIdle := func(job schema.OccurrenceRow) bool { return !hasJobs[SlotOf(job)] && k.HasOpen(SlotOf(job)) }
 	k.rotation.mu.Lock()
 	defer k.rotation.mu.Unlock()
@@ -119,21 +122,21 @@ func (k *KeyScan) ForgetIdleSlots(hasJobs map[schema.Slot]bool) {
 	k.rotation.open = slices.DeleteFunc(k.rotation.open, isIdle)
 }
 
-// NoteServed takes the open slots from which a claim has leased jobs.
-func (k *KeyScan) NoteServed(served []schema.OccurrenceRow) {
+// MarkServed takes the open key buckets from which a claim has leased jobs.
+func (k *KeyScan) MarkServed(served []schema.OccurrenceRow) {
 	k.rotation.mu.Lock()
 	defer k.rotation.mu.Unlock()
 	k.rotation.served = served
-	k.rotation.leastWanted = 0
-	if k.IsEnough { // the trigger's row says where to go on
+	k.rotation.minWanted = 0
+	if k.IsEnough { // the kind's row says where to go on
 		k.rotation.resume = nil
 	}
 }
 
-// NoteBlocked says that all jobs of the open slots wait for their order keys.
-func (k *KeyScan) NoteBlocked() {
+// MarkBlocked says that all jobs of the open key buckets wait for their order keys.
+func (k *KeyScan) MarkBlocked() {
 	k.IsFruitless = true
-	if k.want >= mostWanted { // until then, the next scan begins at the highest priority, and gets further
+	if k.want >= maxWanted { // until then, the next scan begins at the highest priority, and gets further
 		k.rotation.resumeAt(k.rest)
 	}
 	k.rotation.wantAtLeast(2 * len(k.Open))
@@ -141,16 +144,16 @@ func (k *KeyScan) NoteBlocked() {
 
 // Widen lets the next scan look for twice as many keys, and reports whether that is possible.
 func (k *KeyScan) Widen() bool {
-	if k.want >= mostWanted {
+	if k.want >= maxWanted {
 		return false
 	}
 	k.rotation.wantAtLeast(2 * k.want)
 	return true
 }
 
-// Restart prepares the scan to run again, from the turns that a newer row of its trigger has.
-func (k *KeyScan) Restart(t DueTrigger) {
-	*k = *newKeyScan(&t, k.rotation, k.want)
+// Restart prepares the scan to run again, from the turns that a newer row of its kind has.
+func (k *KeyScan) Restart(kind DueKind) {
+	*k = *newKeyScan(&kind, k.rotation, k.want)
 	k.keysBefore = k.want
 }
 
@@ -160,7 +163,8 @@ const (
 	shortestStepPause = time.Millisecond
 )
 
-// KeyRounds say how far one call has come in the keys of each trigger, while it finds nothing. The zero value is ready for use.
+// KeyRounds say how far one call has come in the keys of each kind, while it finds nothing. The zero value is ready for
+// use.
 type KeyRounds struct {
 	rounds map[schema.QueueTriggerKey]*keyRound
 
@@ -170,24 +174,24 @@ type KeyRounds struct {
 }
 
 type keyRound struct {
-	rest    []slotRange // nil is from the beginning
-	isWhole bool        // it has begun at the beginning
+	rest    []bucketRange // nil is from the beginning
+	isWhole bool          // it has begun at the beginning
 	isDone  bool
 	scan    *KeyScan // of the current step, or nil
 }
 
-// newScan returns the scan of a trigger for the current step.
-func (all *KeyRounds) newScan(state *State, t *DueTrigger, want int) *KeyScan {
-	k := newKeyScan(t, state.rotationOf(t.Key()), want)
+// newScan returns the scan of a kind for the current step.
+func (all *KeyRounds) newScan(state *State, kind *DueKind, want int) *KeyScan {
+	k := newKeyScan(kind, state.rotationOf(kind.Key()), want)
 	k.rotation.mu.Lock()
 	defer k.rotation.mu.Unlock()
-	round := all.rounds[t.Key()]
+	round := all.rounds[kind.Key()]
 	if round == nil {
 		round = &keyRound{rest: k.rotation.resume, isWhole: len(k.rotation.resume) == 0}
-		txn.Put(&all.rounds, t.Key(), round)
+		txn.Put(&all.rounds, kind.Key(), round)
 	}
 	round.scan = k
-	k.want = max(k.want, k.rotation.leastWanted)
+	k.want = max(k.want, k.rotation.minWanted)
 	k.keysBefore = k.rotation.keysSeen
 	k.jobsPerKey = k.rotation.jobsPerKey
 	if len(k.rotation.resume) > 0 || len(k.rotation.open) > 0 {
@@ -196,19 +200,19 @@ func (all *KeyRounds) newScan(state *State, t *DueTrigger, want int) *KeyScan {
 	k.isResumed = len(round.rest) > 0
 	if k.isResumed {
 		k.rest = slices.Clone(round.rest)
-		if t.firstReady.IsInSlot() && SlotOf(t.firstReady) < k.rest[0].after.First() {
-			k.extra = append(k.extra, t.firstReady)
+		if kind.firstReady.IsInSlot() && SlotOf(kind.firstReady) < k.rest[0].after.First() {
+			k.extra = append(k.extra, kind.firstReady)
 		}
 	}
 	return k
 }
 
 // newKeyScan returns a scan from the beginning.
-func newKeyScan(t *DueTrigger, rotation *keyRotation, want int) *KeyScan {
-	k := &KeyScan{Trigger: t, rotation: rotation, want: want, mayPass: maxFullKeys, jobsPerKey: 1}
-	k.turns = schema.DecodeKeyTurns(t.KeyTurns)
+func newKeyScan(kind *DueKind, rotation *keyRotation, want int) *KeyScan {
+	k := &KeyScan{Kind: kind, rotation: rotation, want: want, mayPass: maxFullKeys, jobsPerKey: 1}
+	k.turns = schema.DecodeKeyTurns(kind.KeyTurns)
 	k.rest = rangesOf(k.turns)
-	for _, job := range []schema.OccurrenceRow{t.firstRequeued, t.firstReady} {
+	for _, job := range []schema.OccurrenceRow{kind.firstRequeued, kind.firstReady} {
 		if job.Number != 0 && !job.IsInSlot() {
 			k.plain = append(k.plain, job)
 		}
@@ -221,7 +225,7 @@ func (all *KeyRounds) Advance() (hasMore bool) {
 	for _, round := range all.rounds {
 		k := round.scan
 		round.scan = nil
-		if k == nil || !k.IsFruitless || round.isDone { // something else holds the trigger back
+		if k == nil || !k.IsFruitless || round.isDone { // something else holds the kind back
 			continue
 		}
 		round.rest = k.rest

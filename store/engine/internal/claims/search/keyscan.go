@@ -14,74 +14,78 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var slotsAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at", table.Show(jobqueue.CandidateColumns))
+var bucketsAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at", table.Show(jobqueue.CandidateColumns))
 
 const (
-	LeastKeys   = 4   // with room that a scan looks for. Some may have only jobs that wait for their order keys
+	MinKeys     = 4   // with room that a scan looks for. Some may have only jobs that wait for their order keys
 	maxFullKeys = 128 // that it passes over
 
-	leastSlotPage = 8   // jobs in one read
-	mostSlotPage  = 256 //
+	minBucketPage = 8   // jobs in one read
+	maxBucketPage = 256 //
 	pageAfterStop = 2   // enough to tell whether the next key has a backlog too
 )
 
-// A slotRange has the slots behind after, up to and including last.
-type slotRange struct{ after, last schema.Slot }
+// A bucketRange has the key buckets behind after, up to and including last.
+type bucketRange struct{ after, last schema.Slot }
 
-// rangesOf returns all slots in the order of their turns: by priority, and within each from behind the one that was served last.
-func rangesOf(turns schema.KeyTurns) (ranges []slotRange) {
+// rangesOf returns all key buckets in the order of their turns: by priority, and within each from behind the one that
+// was served last.
+func rangesOf(turns schema.KeyTurns) (ranges []bucketRange) {
 	after := schema.Slot(math.MinInt64)
 	for _, served := range slices.Sorted(slices.Values(turns)) {
 		before := served.First() - 1
-		ranges = append(ranges, slotRange{after, before}, slotRange{served, served.Last()}, slotRange{before, served})
+		ranges = append(ranges, bucketRange{after, before}, bucketRange{served, served.Last()}, bucketRange{before, served})
 		after = served.Last()
 	}
-	return append(ranges, slotRange{after, schema.LastSlot})
+	return append(ranges, bucketRange{after, schema.LastSlot})
 }
 
-// A KeyScan finds the next keys of a trigger that have ready jobs and room, without a transaction. It is a loose index scan of the
-// slots (schema/key_slots.go), so its cost depends neither on the backlog of a key nor on the number of keys.
+// A KeyScan finds the next keys of a kind that have ready jobs and room, without a transaction. It is a loose index
+// scan of the key buckets (schema/key_slots.go), so its cost depends neither on the backlog of a key nor on the number
+// of keys.
 //
-//  1. It reads a page of jobs from its position on, and takes the first job of each slot. If the page ends within a backlog, it goes on
-//     behind that slot. The process remembers such stops, so the next time one read gets what follows many of them.
+//  1. It reads a page of jobs from its position on, and takes the first job of each key bucket. If the page ends within
+//     a backlog, it goes on behind that key bucket. The process remembers such stops, so the next time one read gets
+//     what follows many of them.
 //  2. When it has as many keys as it lacks, it reads their room.
-//  3. It ends with enough open keys, at the end of its ranges, or after maxFullKeys without room. keyrounds.go says how the next goes on.
+//  3. It ends with enough open keys, at the end of its ranges, or after maxFullKeys without room. keyrounds.go says how
+//     the next goes on.
 type KeyScan struct {
-	Trigger  *DueTrigger
-	limits   []schema.LimitRow // those of the trigger that are per key
+	Kind     *DueKind
+	limits   []schema.LimitRow // those of the kind that are per key
 	rotation *keyRotation
 	turns    schema.KeyTurns
 	want     int // open keys
 	mayPass  int // how many more full keys
 
-	rest       []slotRange // that it has still to pass
-	pages      []slotPage
+	rest       []bucketRange // that it has still to pass
+	pages      []bucketPage
 	jobsPerKey int                    // as the last page has suggested; 0 after a long backlog
 	keysBefore int                    // that the last scan has seen
-	unchecked  []schema.OccurrenceRow // first jobs of slots
+	unchecked  []schema.OccurrenceRow // first jobs of key buckets
 	extra      []schema.OccurrenceRow // more of these, which are out of turn
 	isResumed  bool                   // it goes on where another has ended
 	isChecked  bool                   // step 2 has been done once
 
 	// Its results.
-	Open        []schema.OccurrenceRow // the first job of each slot whose key has room. With IsEnough, the last is the last in turn
-	MostRoom    int                    // of these keys
+	Open        []schema.OccurrenceRow // the first job of each key bucket whose key has room. With IsEnough, the last is the last in turn
+	MaxRoom     int                    // of these keys
 	full        []*limits.Use
-	plain       []schema.OccurrenceRow // the first ready job of each section that is in no slot
+	plain       []schema.OccurrenceRow // the first ready job of each section that is in no key bucket
 	openPlain   []schema.OccurrenceRow // those of them that have room
 	IsEnough    bool                   // it has ended because it has all keys that it wants, and more can follow
-	IsFruitless bool                   // no job of these slots can begin, for reasons of their own
+	IsFruitless bool                   // no job of these key buckets can begin, for reasons of their own
 }
 
-// A slotPage has all slots with ready jobs in a range.
-type slotPage struct {
-	slotRange
+// A bucketPage has all key buckets with ready jobs in a range.
+type bucketPage struct {
+	bucketRange
 	firsts        []schema.OccurrenceRow
-	endsInBacklog bool // its last slot has several jobs, and can have many more
+	endsInBacklog bool // its last key bucket has several jobs, and can have many more
 }
 
-func newSlotPage(after schema.Slot, jobs []schema.OccurrenceRow, limit int) slotPage {
-	p := slotPage{slotRange: slotRange{after, math.MaxInt64}}
+func newBucketPage(after schema.Slot, jobs []schema.OccurrenceRow, limit int) bucketPage {
+	p := bucketPage{bucketRange: bucketRange{after, math.MaxInt64}}
 	if n := len(jobs); n == limit && jobs[n-1].IsInSlot() {
 		p.last = SlotOf(jobs[n-1])
 		p.endsInBacklog = jobs[n-2].At == jobs[n-1].At
@@ -90,18 +94,18 @@ func newSlotPage(after schema.Slot, jobs []schema.OccurrenceRow, limit int) slot
 	return p
 }
 
-// SlotOf returns the slot that a ready job is in.
+// SlotOf returns the key bucket that a ready job is in.
 func SlotOf(job schema.OccurrenceRow) schema.Slot { return schema.Slot(job.At) }
 
 // ScanKeys carries out some scans. They share each read.
 func ScanKeys(ctx context.Context, db driver.Reader, book *limits.Book, scans []*KeyScan, now time.Time) error {
 	scans = slices.Clone(scans)
 	for _, k := range scans {
-		k.limits = limitsPerKey(book, k.Trigger.Trigger)
+		k.limits = limitsPerKey(book, k.Kind.Trigger)
 	}
 	for isFirst := true; len(scans) > 0; isFirst = false {
 		for needsPlain := isFirst; ; needsPlain = false {
-			hasRead, err := readSlotPages(ctx, db, scans, needsPlain)
+			hasRead, err := readBucketPages(ctx, db, scans, needsPlain)
 			if err != nil {
 				return err
 			}
@@ -125,13 +129,14 @@ func ScanKeys(ctx context.Context, db driver.Reader, book *limits.Book, scans []
 	return nil
 }
 
-// lacking returns how many keys the scan collects before it reads their room. That grows while they turn out to be full.
+// lacking returns how many keys the scan collects before it reads their room. That grows while they turn out to be
+// full.
 func (k *KeyScan) lacking() int {
 	missing := k.want - len(k.Open)
 	return max(missing, min(2*len(k.full), k.mayPass, maxFullKeys))
 }
 
-// walk takes slots from the pages. It reports whether it needs another page.
+// walk takes key buckets from the pages. It reports whether it needs another page.
 func (k *KeyScan) walk() (needsPage bool) {
 	for len(k.rest) > 0 && len(k.unchecked) < k.lacking() {
 		r := &k.rest[0]
@@ -140,7 +145,7 @@ func (k *KeyScan) walk() (needsPage bool) {
 			k.rest = k.rest[1:]
 			continue
 		}
-		i := slices.IndexFunc(k.pages, func(p slotPage) bool { return p.after <= r.after && r.after < p.last })
+		i := slices.IndexFunc(k.pages, func(p bucketPage) bool { return p.after <= r.after && r.after < p.last })
 		if i < 0 {
 			return true
 		}
@@ -159,36 +164,36 @@ func (k *KeyScan) walk() (needsPage bool) {
 	return false
 }
 
-// skipEmpty moves a position over the slots before the first job that the probe has found.
+// skipEmpty moves a position over the key buckets before the first job that the probe has found.
 func (k *KeyScan) skipEmpty(after schema.Slot) schema.Slot {
-	if !k.Trigger.firstReady.IsInSlot() {
+	if !k.Kind.firstReady.IsInSlot() {
 		return schema.LastSlot
 	}
-	return max(after, SlotOf(k.Trigger.firstReady)-1)
+	return max(after, SlotOf(k.Kind.firstReady)-1)
 }
 
 // stopsAhead returns the positions behind which the scan will probably have to read, in ascending order.
 func (k *KeyScan) stopsAhead() (stops []schema.Slot) {
-	most := k.lacking() - len(k.unchecked)
+	upTo := k.lacking() - len(k.unchecked)
 	for i, r := range k.rest {
 		r.after = k.skipEmpty(r.after)
-		if r.after >= r.last || len(stops) >= most {
+		if r.after >= r.last || len(stops) >= upTo {
 			continue
 		}
 		if i > 0 {
 			stops = append(stops, r.after)
 		}
-		stops = append(stops, k.rotation.stopsIn(r, most-len(stops))...)
+		stops = append(stops, k.rotation.stopsIn(r, upTo-len(stops))...)
 	}
 	stops = slices.DeleteFunc(stops, func(stop schema.Slot) bool {
-		return slices.ContainsFunc(k.pages, func(p slotPage) bool { return p.after <= stop && stop < p.last })
+		return slices.ContainsFunc(k.pages, func(p bucketPage) bool { return p.after <= stop && stop < p.last })
 	})
 	slices.Sort(stops)
 	return slices.Compact(stops)
 }
 
 func (k *KeyScan) lookUp(after schema.Slot) schema.OccurrenceRow {
-	row := k.Trigger.In(schema.Ready)
+	row := k.Kind.In(schema.Ready)
 	row.At = int64(after)
 	return row
 }
@@ -206,13 +211,13 @@ func (r *pageRead) add(k *KeyScan, after schema.Slot) {
 	r.afters = append(r.afters, after)
 }
 
-// each calls found for each look-up. Those of one scan must ascend. Then one that finds less than the limit has reached the last ready
-// job, and the next one begins with no greater job than that.
+// each calls found for each look-up. Those of one scan must ascend. Then one that finds less than the limit has reached
+// the last ready job, and the next one begins with no greater job than that.
 func (r *pageRead) each(found func(k *KeyScan, after schema.Slot, jobs []schema.OccurrenceRow)) {
 	jobs := r.Rows()
 	for i, k := range r.scans {
 		n := 0
-		for n < min(r.Limit, len(jobs)) && jobs[n].QueueTrigger() == k.Trigger.Key() && (n == 0 || isBefore(jobs[n-1], jobs[n])) {
+		for n < min(r.Limit, len(jobs)) && jobs[n].QueueTrigger() == k.Kind.Key() && (n == 0 || isBefore(jobs[n-1], jobs[n])) {
 			n++
 		}
 		found(k, r.afters[i], jobs[:n:n])
@@ -224,11 +229,11 @@ func isBefore(a, b schema.OccurrenceRow) bool {
 	return a.At < b.At || a.At == b.At && a.Number < b.Number
 }
 
-// readSlotPages lets the scans walk, and reads the pages that they need next. It reports whether there were any.
-func readSlotPages(ctx context.Context, db driver.Reader, scans []*KeyScan, needsPlain bool) (hasRead bool, _ error) {
+// readBucketPages lets the scans walk, and reads the pages that they need next. It reports whether there were any.
+func readBucketPages(ctx context.Context, db driver.Reader, scans []*KeyScan, needsPlain bool) (hasRead bool, _ error) {
 	var reads []*driver.Read
 	newRead := func(limit int) *pageRead {
-		r := &pageRead{Read: table.Find(slotsAfter)}
+		r := &pageRead{Read: table.Find(bucketsAfter)}
 		r.Limit = limit
 		reads = append(reads, &r.Read.Read)
 		return r
@@ -237,7 +242,7 @@ func readSlotPages(ctx context.Context, db driver.Reader, scans []*KeyScan, need
 	afterStops := newRead(pageAfterStop)
 	pages := map[int]*pageRead{} // by their size
 	for _, k := range scans {
-		if needsPlain && k.Trigger.firstReady.IsInSlot() {
+		if needsPlain && k.Kind.firstReady.IsInSlot() {
 			plain.add(k, schema.LastSlot)
 		}
 		if !k.walk() {
@@ -268,18 +273,19 @@ func readSlotPages(ctx context.Context, db driver.Reader, scans []*KeyScan, need
 		read.each(func(k *KeyScan, after schema.Slot, jobs []schema.OccurrenceRow) { k.addPage(after, jobs, size) })
 	}
 	afterStops.each(func(k *KeyScan, after schema.Slot, jobs []schema.OccurrenceRow) {
-		k.pages = append(k.pages, newSlotPage(after, jobs, pageAfterStop))
+		k.pages = append(k.pages, newBucketPage(after, jobs, pageAfterStop))
 	})
 	return true, nil
 }
 
-// nextPageSize returns about as many jobs as the lacking keys have, apart from those behind known stops. What a page reads of a backlog
-// is wasted, so it counts only on as many keys as scans have met. It is a multiple of leastSlotPage, so that scans share their reads.
+// nextPageSize returns about as many jobs as the lacking keys have, apart from those behind known stops. What a page
+// reads of a backlog is wasted, so it counts only on as many keys as scans have met. It is a multiple of minBucketPage,
+// so that scans share their reads.
 func (k *KeyScan) nextPageSize(stops int) int {
 	expected := max(k.keysBefore, 2*k.keysSeen())
 	keys := min(k.lacking()-len(k.unchecked), expected) - stops
-	pages := (keys*k.jobsPerKey + leastSlotPage - 1) / leastSlotPage
-	return min(max(pages, 1)*leastSlotPage, mostSlotPage)
+	pages := (keys*k.jobsPerKey + minBucketPage - 1) / minBucketPage
+	return min(max(pages, 1)*minBucketPage, maxBucketPage)
 }
 
 func (k *KeyScan) keysSeen() int { return len(k.Open) + len(k.full) + len(k.unchecked) }
@@ -287,13 +293,13 @@ func (k *KeyScan) keysSeen() int { return len(k.Open) + len(k.full) + len(k.unch
 func (k *KeyScan) addPage(after schema.Slot, jobs []schema.OccurrenceRow, size int) {
 	rows := len(jobs)
 	ofLastKey := rows - slices.IndexFunc(jobs, func(job schema.OccurrenceRow) bool { return job.At == jobs[rows-1].At })
-	page := newSlotPage(after, jobs, size)
+	page := newBucketPage(after, jobs, size)
 	k.pages = append(k.pages, page)
 	switch keys := len(page.firsts); {
-	case page.endsInBacklog && ofLastKey >= leastSlotPage: // a long backlog is skipped, not read
+	case page.endsInBacklog && ofLastKey >= minBucketPage: // a long backlog is skipped, not read
 		k.jobsPerKey = 0
 	case keys > 1:
-		k.jobsPerKey = min((rows-ofLastKey+keys-2)/(keys-1), leastSlotPage)
+		k.jobsPerKey = min((rows-ofLastKey+keys-2)/(keys-1), minBucketPage)
 	}
 }
 
@@ -307,7 +313,7 @@ func (k *KeyScan) toCheck() []schema.OccurrenceRow {
 
 func (k *KeyScan) keysOf(job schema.OccurrenceRow) (keys []limits.Key) {
 	for _, limit := range k.limits {
-		keys = append(keys, limits.KeyOf(limit, k.Trigger.Scope, job.LimitKey))
+		keys = append(keys, limits.KeyOf(limit, k.Kind.Scope, job.LimitKey))
 	}
 	return keys
 }
@@ -317,7 +323,7 @@ type useOf func(limits.Key) *limits.Use
 
 // hasRoom reports whether the key of a job has room, and notes it otherwise.
 func (k *KeyScan) hasRoom(use useOf, job schema.OccurrenceRow, now time.Time) bool {
-	most := math.MaxInt32
+	upTo := math.MaxInt32
 	for _, key := range k.keysOf(job) {
 		u := use(key)
 		if u.Room(now) == 0 {
@@ -325,10 +331,10 @@ func (k *KeyScan) hasRoom(use useOf, job schema.OccurrenceRow, now time.Time) bo
 			return false
 		}
 		if u.Options.Concurrency > 0 { // its places are only an upper bound
-			most = min(most, u.Options.Concurrency)
+			upTo = min(upTo, u.Options.Concurrency)
 		}
 	}
-	k.MostRoom = max(k.MostRoom, most)
+	k.MaxRoom = max(k.MaxRoom, upTo)
 	return true
 }
 
@@ -342,12 +348,12 @@ func (k *KeyScan) check(use useOf, now time.Time) (hasEnded bool) {
 		}
 	}
 	for _, job := range k.plain {
-		isOutOfSlot := job.LimitKey != "" // a claim moves it, and so gets to those behind it
-		if !k.isChecked && (isOutOfSlot || k.hasRoom(use, job, now)) {
+		isOutOfBucket := job.LimitKey != "" // a claim moves it, and so gets to those behind it
+		if !k.isChecked && (isOutOfBucket || k.hasRoom(use, job, now)) {
 			k.openPlain = append(k.openPlain, job)
 		}
 	}
-	k.pages = slices.DeleteFunc(k.pages, func(p slotPage) bool {
+	k.pages = slices.DeleteFunc(k.pages, func(p bucketPage) bool {
 		return len(k.rest) > 0 && len(k.pages) > maxFullKeys && p.last <= k.rest[0].after
 	})
 	k.unchecked = nil
@@ -366,12 +372,12 @@ func (k *KeyScan) check(use useOf, now time.Time) (hasEnded bool) {
 	return true
 }
 
-// compareTurns orders the jobs of slots by priority, and then by the turns of their keys.
+// compareTurns orders the jobs of key buckets by priority, and then by the turns of their keys.
 func (k *KeyScan) compareTurns(a, b schema.OccurrenceRow) int {
 	return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(k.turns.Distance(SlotOf(a)), k.turns.Distance(SlotOf(b))))
 }
 
-// HasOpen reports whether the scan has found room in a slot.
-func (k *KeyScan) HasOpen(slot schema.Slot) bool {
-	return slices.ContainsFunc(k.Open, func(job schema.OccurrenceRow) bool { return SlotOf(job) == slot })
+// HasOpen reports whether the scan has found room in a key bucket.
+func (k *KeyScan) HasOpen(bucket schema.Slot) bool {
+	return slices.ContainsFunc(k.Open, func(job schema.OccurrenceRow) bool { return SlotOf(job) == bucket })
 }

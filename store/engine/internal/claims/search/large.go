@@ -12,39 +12,42 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// In a large scope, no claim can afford to look at each busy trigger. So the process keeps them in a [DueList], and a search does this:
+// In a large scope, no claim can afford to look at each busy kind. So the process keeps them in a [DueList], and a
+// search does this:
 //
-//  1. It adds the triggers of the due timers.
-//  2. It adds the next part of the ready entries, at least one trigger for each job that the claim asks for. So the scan goes round
-//     before claims have taken the jobs that the list knew, and a new trigger is listed before its job is the oldest, and before its
-//     queue's turn. Triggers that the scan has not seen before don't count, so the first search of a process reads them all.
-//  3. It probes the first triggers of the list, until those of the batch are all correct.
-//  4. If the list has no more triggers than the batch needs, it scans on, until it has gone round.
-//  5. Otherwise it scans the levels above the batch's lowest priority, so that an urgent job does not wait for step 2. Only triggers
-//     that are new, in the batch or stalled can be there.
+//  1. It adds the kinds of the due timers.
+//  2. It adds the next part of the ready entries, at least one kind for each job that the claim asks for. So the scan
+//     goes round before claims have taken the jobs that the list knew, and a new kind is listed before its job is the
+//     oldest, and before its queue's turn. Triggers that the scan has not seen before don't count, so the first search
+//     of a process reads them all.
+//  3. It probes the first kinds of the list, until those of the batch are all correct.
+//  4. If the list has no more kinds than the batch needs, it scans on, until it has gone round.
+//  5. Otherwise it scans the levels above the batch's lowest priority, so that an urgent job does not wait for step 2.
+//     Only kinds that are new, in the batch or stalled can be there.
 //
 // After steps 4 and 5 it goes back to step 3.
 const (
-	leastScan    = 32    // known stops that a search passes in step 2
+	minScan      = 32    // known stops that a search passes in step 2
 	timerRepairs = 4     // how many pages of due timers it moves to the ready ones in step 1
-	mostProbed   = 1_024 // triggers in one read, unless the batches need more
+	maxProbed    = 1_024 // kinds in one read, unless the batches need more
 )
 
-// A largeScope is what the claims for the same triggers know of a large scope.
+// A largeScope is what the claims for the same kinds know of a large scope.
 type largeScope struct {
 	list     DueList
 	stops    knownStops
 	resumeAt atomic.Pointer[position] // where the last search has stopped in the ready entries; nil before the first
 
-	// heldBackAt is how many jobs the last claim has got if named limits have held it back, and otherwise 0. The next one probably
-	// gets no more, so it need not scan and probe a trigger for each job that it asks for.
+	// heldBackAt is how many jobs the last claim has got if named limits have held it back, and otherwise 0. The next
+	// one probably gets no more, so it need not scan and probe a kind for each job that it asks for.
 	heldBackAt atomic.Int64
 	blockade   atomic.Pointer[blockade] // the last one, or nil
 }
 
-// largeScopeOf returns a list for each set of kinds that named limits leave without room. So these keep their places in the others.
-func (s *State) largeScopeOf(triggers, fullKinds []string) (large *largeScope) {
-	s.updateHints(listName(triggers, fullKinds), func(h *claimHints) {
+// largeScopeOf returns a list for each set of kinds that named limits leave without room. So these keep their places in
+// the others.
+func (s *State) largeScopeOf(kinds, fullKinds []string) (large *largeScope) {
+	s.updateHints(listName(kinds, fullKinds), func(h *claimHints) {
 		if h.large == nil {
 			h.large = &largeScope{}
 		}
@@ -53,11 +56,11 @@ func (s *State) largeScopeOf(triggers, fullKinds []string) (large *largeScope) {
 	return large
 }
 
-func listName(triggers, fullKinds []string) []string {
+func listName(kinds, fullKinds []string) []string {
 	if len(fullKinds) == 0 {
-		return triggers
+		return kinds
 	}
-	return slices.Concat(triggers, []string{""}, fullKinds)
+	return slices.Concat(kinds, []string{""}, fullKinds)
 }
 
 // A largeSearch is the part of a search that only a large scope needs.
@@ -65,8 +68,8 @@ type largeSearch struct {
 	known *largeScope
 	scan  *wakeScan // nil during a shortcut
 
-	probed     int // how many triggers it has probed
-	knownAbove int // the list has all triggers in the levels above this priority
+	probed     int // how many kinds it has probed
+	knownAbove int // the list has all kinds in the levels above this priority
 }
 
 // beginLarge has steps 1 and 2. The view has the key of a single queue.
@@ -84,8 +87,8 @@ func (s *Search) beginLarge(ctx context.Context, view jobqueue.View, now time.Ti
 	s.draft = blockadeDraft{began: time.Now()}
 	s.list = &known.list
 	s.large = &largeSearch{known: known, knownAbove: occurrence.MaxPriority}
-	s.timers = map[schema.QueueTriggerKey]ListedTrigger{}
-	stops := max(s.request.Max, leastScan)
+	s.timers = map[schema.QueueTriggerKey]ListedKind{}
+	stops := max(s.request.Max, minScan)
 	if jobs := int(known.heldBackAt.Load()); jobs > 0 && s.request.Wait > 0 {
 		s.batchSize = min(s.batchSize, jobs)
 		stops = min(stops, 2*jobs)
@@ -98,7 +101,7 @@ func (s *Search) beginLarge(ctx context.Context, view jobqueue.View, now time.Ti
 	if isFirst {
 		from = &firstReady
 	}
-	filter := newTriggerFilter(s.request, view.OnlyQueue(s.request.Scope))
+	filter := newKindFilter(s.request, view.OnlyQueue(s.request.Scope))
 	filter.fullKinds = s.fullKinds
 	s.large.scan = newWakeScan(s.Handle.DB, filter, &known.stops, *from, now)
 	for i := 0; i < timerRepairs && s.large.scan.hasMoreTimers; i++ {
@@ -115,8 +118,9 @@ func (s *Search) beginLarge(ctx context.Context, view jobqueue.View, now time.Ti
 	return s.readTurns(ctx)
 }
 
-// refine has steps 3 to 5 for the first triggers of the list. It reports whether it has read anything, so that others can be first now.
-func (s *Search) refine(ctx context.Context, ranked [][]RankedTrigger) (hasRead bool, err error) {
+// refine has steps 3 to 5 for the first kinds of the list. It reports whether it has read anything, so that others can
+// be first now.
+func (s *Search) refine(ctx context.Context, ranked [][]RankedKind) (hasRead bool, err error) {
 	if unprobed := s.unprobed(ranked); len(unprobed) > 0 {
 		return true, s.probeListed(ctx, unprobed)
 	}
@@ -141,32 +145,33 @@ func (s *Search) refine(ctx context.Context, ranked [][]RankedTrigger) (hasRead 
 	return true, err
 }
 
-// unprobed returns the triggers to probe next, or none if the batches have only probed ones. If earlier probes were not enough, it
-// returns as many more as these had, so that few reads get through a long outdated list. Some can be there twice.
-func (s *Search) unprobed(ranked [][]RankedTrigger) (triggers []ListedTrigger) {
-	add := func(ranked []RankedTrigger) {
-		for _, t := range ranked {
-			if s.probed[t.Key] == nil {
-				triggers = append(triggers, t.ListedTrigger)
+// unprobed returns the kinds to probe next, or none if the batches have only probed ones. If earlier probes were not
+// enough, it returns as many more as these had, so that few reads get through a long outdated list. Some can be there
+// twice.
+func (s *Search) unprobed(ranked [][]RankedKind) (kinds []ListedKind) {
+	add := func(ranked []RankedKind) {
+		for _, k := range ranked {
+			if s.probed[k.Key] == nil {
+				kinds = append(kinds, k.ListedKind)
 			}
 		}
 	}
 	for _, first := range ranked {
 		add(first[:min(s.batchSize, len(first))])
 	}
-	if len(triggers) == 0 || s.large.probed == 0 || len(ranked) > 1 {
-		return triggers
+	if len(kinds) == 0 || s.large.probed == 0 || len(ranked) > 1 {
+		return kinds
 	}
-	add(s.list.first(min(s.batchSize+s.large.probed, mostProbed)))
-	return triggers
+	add(s.list.first(min(s.batchSize+s.large.probed, maxProbed)))
+	return kinds
 }
 
-// probeListed corrects the entries of some triggers.
-func (s *Search) probeListed(ctx context.Context, triggers []ListedTrigger) error {
+// probeListed corrects the entries of some kinds.
+func (s *Search) probeListed(ctx context.Context, kinds []ListedKind) error {
 	db := s.Handle.DB
-	keys := make([]schema.QueueTriggerKey, len(triggers))
-	for i, t := range triggers {
-		keys[i] = t.Key
+	keys := make([]schema.QueueTriggerKey, len(kinds))
+	for i, k := range kinds {
+		keys[i] = k.Key
 	}
 	slices.SortFunc(keys, schema.QueueTriggerKey.Compare)
 	keys = slices.Compact(keys)
@@ -176,7 +181,7 @@ func (s *Search) probeListed(ctx context.Context, triggers []ListedTrigger) erro
 	}
 	var sc shortcut
 	if s.shortcut.isOpen() {
-		sc = s.shortcut.forListed(triggers)
+		sc = s.shortcut.forListed(kinds)
 	}
 	p := s.newProbe(view, sc)
 	began := time.Now()
@@ -192,7 +197,7 @@ func (s *Search) probeListed(ctx context.Context, triggers []ListedTrigger) erro
 	if err != nil {
 		return err
 	}
-	s.noteProbe(view, p, heads, now)
+	s.applyProbe(view, p, heads, now)
 	if err := s.applyLimits(ctx, view.Triggers, now); err != nil {
 		return err
 	}
@@ -207,7 +212,10 @@ func (s *Search) probeListed(ctx context.Context, triggers []ListedTrigger) erro
 	if sc.isOpen() || !isFirst {
 		return nil
 	}
-	return s.tryShortcut(ctx, view, heads, took, now)
+	if times := s.addProbeTime(took); times.areSlowerThan(times.fastest) {
+		return s.tryShortcut(ctx, view, heads, times, now)
+	}
+	return nil
 }
 
 func (s *Search) scanTimers(ctx context.Context) error {
@@ -233,28 +241,29 @@ func (s *Search) scanReady(ctx context.Context, stops int) error {
 // offerReady takes the first jobs of some levels. If a level has several priorities, a later job can have a higher one.
 func (s *Search) offerReady(jobs []schema.OccurrenceRow) {
 	for _, job := range jobs {
-		t := s.entryOf(job)
-		t.Head.Priority = schema.HighestInLevel(job.Priority)
-		s.offer(t)
+		k := s.entryOf(job)
+		k.Head.Priority = schema.HighestInLevel(job.Priority)
+		s.offer(k)
 	}
 }
 
 // offer adds what the wake index has shown, unless a probe has told more.
-func (s *Search) offer(t ListedTrigger) {
-	if _, isProbed := s.probed[t.Key]; !isProbed {
-		s.list.offer(t)
+func (s *Search) offer(k ListedKind) {
+	if _, isProbed := s.probed[k.Key]; !isProbed {
+		s.list.offer(k)
 	}
 }
 
 var turnsOfQueue = table.With(jobqueue.QueueTriggersOf, table.Show("queue_key trigger_id last_turn"))
 
-// readTurns tells a new list when its queues were served. Any of their triggers can have the latest turn, also one that is idle now.
+// readTurns tells a new list when its queues were served. Any of their kinds can have the latest turn, also one that is
+// idle now.
 func (s *Search) readTurns(ctx context.Context) error {
 	queues := s.list.queueKeys()
 	if len(queues) < 2 {
 		return nil
 	}
-	for some := range slices.Chunk(queues, mostProbed) {
+	for some := range slices.Chunk(queues, maxProbed) {
 		read := table.Find(turnsOfQueue)
 		for _, key := range some {
 			read.Add(schema.QueueTriggerRow{Queue: key})
@@ -262,7 +271,7 @@ func (s *Search) readTurns(ctx context.Context) error {
 		if err := s.Handle.DB.Read(ctx, &read.Read); err != nil {
 			return err
 		}
-		s.noteTurns(read.Rows())
+		s.applyTurns(read.Rows())
 	}
 	return nil
 }

@@ -12,33 +12,33 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// An Overview has the triggers of an event store that have due jobs, whatever their limits.
+// An Overview has the kinds of an event store that have due jobs, whatever their limits.
 type Overview struct {
 	Due       map[countersign.Scope][]string // for each queue, and for the whole event store
 	IsPartial bool                           // there were too many to find them all
 	Next      time.Duration                  // until more can be due
 }
 
-// FindAll searches a whole event store, and gives up beyond most due triggers. It leaves flows out.
-func FindAll(ctx context.Context, src Source, whole countersign.Scope, most int) (Overview, error) {
+// FindAll searches a whole event store, and gives up beyond most due kinds. It leaves flows out.
+func FindAll(ctx context.Context, src Source, whole countersign.Scope, upTo int) (Overview, error) {
 	s := New(src, occurrence.ClaimOccurrences{Scope: whole, Max: 1}, nil)
-	s.shortcut = shortcut{} // it would miss triggers
-	s.batchSize = most
+	s.shortcut = shortcut{} // it would miss kinds
+	s.batchSize = upTo
 	s.ignoresLimits = true
 	if _, err := s.NextBatches(ctx); err != nil {
 		return Overview{}, err
 	}
 	found := Overview{Due: map[countersign.Scope][]string{}, IsPartial: !s.hasProbedAll(), Next: s.Next}
-	for _, t := range s.probed {
-		if t != nil {
-			found.Due[t.Scope] = append(found.Due[t.Scope], t.Trigger)
-			found.Due[whole] = append(found.Due[whole], t.Trigger)
+	for _, k := range s.probed {
+		if k != nil {
+			found.Due[k.Scope] = append(found.Due[k.Scope], k.Trigger)
+			found.Due[whole] = append(found.Due[whole], k.Trigger)
 		}
 	}
 	return found, nil
 }
 
-// hasProbedAll reports whether a search without a shortcut has found every due trigger.
+// hasProbedAll reports whether a search without a shortcut has found every due kind.
 func (s *Search) hasProbedAll() bool {
 	if s.large == nil {
 		return true
@@ -46,11 +46,11 @@ func (s *Search) hasProbedAll() bool {
 	if s.large.scan.hasMoreTimers || s.large.scan.hasMoreReady() {
 		return false
 	}
-	return !slices.ContainsFunc(s.list.first(s.list.len()), func(t RankedTrigger) bool { return s.probed[t.Key] == nil })
+	return !slices.ContainsFunc(s.list.first(s.list.len()), func(k RankedKind) bool { return s.probed[k.Key] == nil })
 }
 
-// FindDue returns the triggers of a view that have due jobs, whatever their limits.
-func FindDue(ctx context.Context, db driver.Reader, view jobqueue.View, now time.Time) (due []DueTrigger, _ error) {
+// FindDue returns the kinds of a view that have due jobs, whatever their limits.
+func FindDue(ctx context.Context, db driver.Reader, view jobqueue.View, now time.Time) (due []DueKind, _ error) {
 	read := findHeads(view.Triggers, shortcut{})
 	if err := db.Read(ctx, &read.Read); err != nil {
 		return nil, err
@@ -67,9 +67,9 @@ func FindDue(ctx context.Context, db driver.Reader, view jobqueue.View, now time
 	}
 	for _, row := range view.Triggers {
 		if heads[row.Key()] != nil {
-			t := DueTrigger{QueueTriggerRow: row, Scope: view.Scopes[row.Queue]}
-			t.setHeads(heads[row.Key()])
-			due = append(due, t)
+			k := DueKind{QueueTriggerRow: row, Scope: view.Scopes[row.Queue]}
+			k.setHeads(heads[row.Key()])
+			due = append(due, k)
 		}
 	}
 	return due, nil

@@ -8,32 +8,32 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// If the database has partitions, a claim takes the jobs of one queue. Its search costs reads for each queue that is due. So
-// the next claims go on with the other queues that it has found, and don't search again.
+// If the database has partitions, a claim takes the jobs of one queue. Its search costs reads for each queue that is
+// due. So the next claims go on with the other queues that it has found, and don't search again.
 
-// pendingLifetime bounds how long a trigger that has become due since the search has to wait for the next search.
+// pendingLifetime bounds how long a kind that has become due since the search has to wait for the next search.
 const pendingLifetime = time.Second
 
-// pendingBatches are the batches that a search has found and its claim has not tried. Each has the triggers of one queue.
+// pendingBatches are the batches that a search has found and its claim has not tried. Each has the kinds of one queue.
 type pendingBatches struct {
 	queues []Batch
 	until  time.Time
 }
 
-// KeepPending replaces the batches that the next claims for the same triggers try first.
-func (s *State) KeepPending(triggers []string, queues []Batch) {
+// KeepPending replaces the batches that the next claims for the same kinds try first.
+func (s *State) KeepPending(kinds []string, queues []Batch) {
 	for _, b := range queues {
-		for i := range b.Triggers { // more can be due by then
-			b.Triggers[i].AddSections(schema.ReadySection, schema.DelayedSection, schema.LeasedSection)
-			b.Triggers[i].Bounds = nil
+		for i := range b.Kinds { // more can be due by then
+			b.Kinds[i].AddSections(schema.ReadySection, schema.DelayedSection, schema.LeasedSection)
+			b.Kinds[i].Bounds = nil
 		}
 	}
-	s.updateHints(triggers, func(h *claimHints) { h.pending = pendingBatches{queues, time.Now().Add(pendingLifetime)} })
+	s.updateHints(kinds, func(h *claimHints) { h.pending = pendingBatches{queues, time.Now().Add(pendingLifetime)} })
 }
 
 // TakePending removes the next of these batches.
-func (s *State) TakePending(triggers []string) (next Batch, ok bool) {
-	s.updateHints(triggers, func(h *claimHints) {
+func (s *State) TakePending(kinds []string) (next Batch, ok bool) {
+	s.updateHints(kinds, func(h *claimHints) {
 		ok = len(h.pending.queues) > 0 && time.Now().Before(h.pending.until)
 		if ok {
 			next = h.pending.queues[0]
@@ -43,11 +43,11 @@ func (s *State) TakePending(triggers []string) (next Batch, ok bool) {
 	return next, ok
 }
 
-// firstByQueue returns the first n triggers of each of the first queues. These queues all have the highest priority.
+// firstByQueue returns the first n kinds of each of the first queues. These queues all have the highest priority.
 //
-// The later lines of a queue go with its first one. But a line keeps its own place if another queue is ahead of it at a named limit.
-// Otherwise any other job of a tenant, such as an urgent one, would win it that limit out of turn.
-func (l *DueList) firstByQueue(queues, n int) (ranked [][]RankedTrigger) {
+// The later lines of a queue go with its first one. But a line keeps its own place if another queue is ahead of it at a
+// named limit. Otherwise any other job of a tenant, such as an urgent one, would win it that limit out of turn.
+func (l *DueList) firstByQueue(queues, n int) (ranked [][]RankedKind) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	positions := map[int64]int{} // in ranked

@@ -17,84 +17,114 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A DueTrigger is a trigger in a queue that had something to claim when it was probed.
-type DueTrigger struct {
+// A probe tells whether kinds are worth a transaction. It takes no locks, and reads one job in each section of a kind,
+// however long the backlog is.
+//
+// # Steps
+//
+//  1. Read each kind's first ready, delayed and leased job ([Search.newProbe]). If a kind may be at its concurrency
+//     limit, read its leases too.
+//  2. If the first ready job is a requeued one, read the first ready job behind those ([completeHeads]).
+//  3. List the kinds that have a due job and room for it, and find when the next job becomes due ([Search.applyProbe]).
+//  4. Record how long the probe took. If probes have become slow, later ones may start at [LowerBounds]: see
+//     shortcut.go.
+
+// A DueKind is a job kind in one queue that had a due job when it was probed.
+type DueKind struct {
 	schema.QueueTriggerRow
-	Scope    countersign.Scope // of its queue
-	Sections []schema.Section  // a claim reads candidates only from these
-	Bounds   LowerBounds       // where it begins to read in each phase; nil unless the probe took a shortcut
+	// Scope names the kind's queue.
+	Scope countersign.Scope
+	// Sections are the sections of the due index in which a claim looks for this kind's jobs.
+	Sections []schema.Section
+	// Bounds say where a claim starts to read in each section. They are nil unless the probe took a shortcut.
+	Bounds LowerBounds
 
-	// These are for named limits and keys.
-	firstReady    schema.OccurrenceRow   // zero if there is none that is due
-	firstRequeued schema.OccurrenceRow   // likewise
-	firstTimed    []schema.OccurrenceRow // the due one of each other section
-	mayQuarantine bool                   // so a claim is worth while without room
-	Scan          *KeyScan               // nil unless it has jobs in slots, or a limit per key
+	// firstReady and firstRequeued are the first due jobs of their sections, or zero if there is none.
+	firstReady    schema.OccurrenceRow
+	firstRequeued schema.OccurrenceRow
+	// firstTimed has the first delayed job and the first leased job, if they are due.
+	firstTimed []schema.OccurrenceRow
+	// mayQuarantine reports that a job may have used up its attempts, so a claim has work even if the limits are full.
+	mayQuarantine bool
+	// Scan has the kind's next limit keys with room. It is nil unless the kind has jobs in key buckets, or a limit per
+	// key.
+	Scan *KeyScan
 
-	Standing // of its queue; zero until the trigger is in a batch
+	// Standing is the round-robin position of the kind's queue. It is zero until the kind is in a batch.
+	Standing
 }
 
-// A probe is the reads that tell whether triggers are due.
+// A probe has the reads that tell whether some kinds have due jobs, and room for them.
 type probe struct {
-	heads  *table.Read[schema.OccurrenceRow] // the first job in each unfinished phase
-	leases *table.Read[schema.OccurrenceRow] // of the triggers that may be at their limit
+	// heads finds each kind's first ready, delayed and leased job.
+	heads *table.Read[schema.OccurrenceRow]
+	// leases finds the newest leases of the kinds that may be at their concurrency limit.
+	leases *table.Read[schema.OccurrenceRow]
 
-	shortcut shortcut // that it takes, or zero
+	// shortcut has the positions at which the reads start. It is zero for a full probe.
+	shortcut shortcut
 }
 
+// latestLeases finds the leases of a kind, beginning with those that end last.
 var latestLeases = table.With(jobqueue.DueIndex, table.Reversed, table.Show("queue_key number trigger_id phase at"))
 
+// firstInPhase finds the jobs of a kind and phase behind a position in the due index, with the columns that a probe
+// needs.
 var firstInPhase = table.With(jobqueue.DueAfter, table.Show("queue_key number trigger_id phase at attempt priority acts event_store wake_at limit_key due_at order_key"))
 
+// newProbe returns the reads that probe those kinds of view that the request asks for.
 func (s *Search) newProbe(view jobqueue.View, sc shortcut) probe {
-	wanted := slices.DeleteFunc(slices.Clone(view.Triggers), func(t schema.QueueTriggerRow) bool {
-		return !WantsTrigger(s.request, t.Trigger)
+	wanted := slices.DeleteFunc(slices.Clone(view.Triggers), func(k schema.QueueTriggerRow) bool {
+		return !WantsKind(s.request, k.Trigger)
 	})
 	p := probe{heads: findHeads(wanted, sc), leases: table.Find(latestLeases), shortcut: sc}
-	for _, t := range wanted {
-		// A worker that polls a trigger at its limit needs no transaction to learn that.
-		limit := queuerules.WithDefaults(t.Settings).LiveLeases
-		if s.request.Wait > 0 && t.Leases >= limit && !t.IsUnlimited() && sc.bounds == nil {
+	for _, k := range wanted {
+		// Count the leases of a kind that may be full, so that a polling worker needs no transaction to learn that.
+		limit := queuerules.WithDefaults(k.Settings).LiveLeases
+		if s.request.Wait > 0 && k.Leases >= limit && !k.IsUnlimited() && sc.bounds == nil {
 			p.leases.Limit = max(p.leases.Limit, limit)
-			p.leases.Add(t.In(schema.Leased))
+			p.leases.Add(k.In(schema.Leased))
 		}
 	}
 	return p
 }
 
-// WantsTrigger reports whether a claim takes the jobs of a trigger.
-func WantsTrigger(req occurrence.ClaimOccurrences, trigger string) bool {
+// WantsKind reports whether a claim asks for the jobs of a kind. A request that names no kinds asks for all except
+// flows.
+func WantsKind(req occurrence.ClaimOccurrences, kind string) bool {
 	if len(req.Triggers) == 0 {
-		return !jobstep.IsFlow(trigger) // only its own handler can run a flow
+		return !jobstep.IsFlow(kind) // only its own handler can run a flow
 	}
-	return slices.Contains(req.Triggers, trigger)
+	return slices.Contains(req.Triggers, kind)
 }
 
-// findHeads returns the read for the first job of some triggers in each unfinished phase. Pass it to completeHeads.
-func findHeads(triggers []schema.QueueTriggerRow, sc shortcut) *table.Read[schema.OccurrenceRow] {
+// findHeads returns the read for each kind's first ready, delayed and leased job. Run it, and pass it to completeHeads.
+func findHeads(kinds []schema.QueueTriggerRow, sc shortcut) *table.Read[schema.OccurrenceRow] {
 	heads := table.Find(firstInPhase)
 	heads.Limit = 1
-	for _, t := range triggers {
-		bounds := sc.bounds[t.Key()]
-		heads.Add(bounds.LookUp(t, bounds.firstSection()))
-		heads.Add(bounds.LookUp(t, schema.DelayedSection))
-		// Finished jobs leave entries among the live leases, which no bound can skip. So ended leases wait for a full probe.
+	for _, k := range kinds {
+		bounds := sc.bounds[k.Key()]
+		heads.Add(bounds.LookUp(k, bounds.firstSection()))
+		heads.Add(bounds.LookUp(k, schema.DelayedSection))
+		// Only a full probe looks for expired leases, because finished jobs leave deleted entries among the live
+		// leases, which no bound can skip.
 		if bounds == nil {
-			heads.Add(bounds.LookUp(t, schema.LeasedSection))
+			heads.Add(bounds.LookUp(k, schema.LeasedSection))
 		}
 	}
 	return heads
 }
 
-// completeHeads returns the first job of each section. Only triggers with requeued jobs pay for a second read, which looks behind those.
+// completeHeads returns the first job of each section, given the finished read of findHeads. Requeued jobs hide the
+// other ready ones from that read, so kinds that have any need a second read.
 func completeHeads(ctx context.Context, db driver.Reader, found *table.Read[schema.OccurrenceRow], sc shortcut) ([]schema.OccurrenceRow, error) {
 	heads := found.Rows()
 	hidden := table.Find(firstInPhase)
 	hidden.Limit = 1
 	for _, head := range heads {
 		if head.Section() == schema.RequeuedSection {
-			t := schema.QueueTriggerRow{Queue: head.Queue, Trigger: head.Trigger}
-			hidden.Add(sc.bounds[t.Key()].LookUp(t, schema.ReadySection))
+			k := schema.QueueTriggerRow{Queue: head.Queue, Trigger: head.Trigger}
+			hidden.Add(sc.bounds[k.Key()].LookUp(k, schema.ReadySection))
 		}
 	}
 	if hidden.LookUps.Len() == 0 {
@@ -104,12 +134,13 @@ func completeHeads(ctx context.Context, db driver.Reader, found *table.Read[sche
 	return append(heads, hidden.Rows()...), err
 }
 
-// noteProbe corrects the list by the results of a probe: only the triggers that are worth a transaction stay. It also lowers s.next.
-func (s *Search) noteProbe(view jobqueue.View, p probe, found []schema.OccurrenceRow, now time.Time) {
-	entries := map[schema.QueueTriggerKey]ListedTrigger{}
+// applyProbe updates the list of due kinds from a probe's results. It lists the kinds that are worth a transaction, and
+// sets aside those that are full or paused. It also lowers s.Next to the time until the next job is due.
+func (s *Search) applyProbe(view jobqueue.View, p probe, found []schema.OccurrenceRow, now time.Time) {
+	entries := map[schema.QueueTriggerKey]ListedKind{}
 	heads := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
 	live := map[schema.QueueTriggerKey]int{}
-	attempts := map[schema.QueueTriggerKey]int{} // the most among the first due occurrences
+	attempts := map[schema.QueueTriggerKey]int{} // the most attempts among each kind's first due jobs
 	for _, row := range found {
 		key := row.QueueTrigger()
 		switch {
@@ -127,116 +158,121 @@ func (s *Search) noteProbe(view jobqueue.View, p probe, found []schema.Occurrenc
 			live[row.QueueTrigger()]++
 		}
 	}
-	for _, t := range view.Triggers {
-		key := t.Key()
-		s.Kinds.Note(view.Scopes[t.Queue], t)
+	for _, k := range view.Triggers {
+		key := k.Key()
+		s.Kinds.Update(view.Scopes[k.Queue], k)
 		if heads[key] == nil {
 			continue
 		}
-		if timer, ok := s.timers[key]; ok && entries[key].IsTimed { // the first by time need not be the first by priority
+		if timer, ok := s.timers[key]; ok && entries[key].IsTimed { // the earliest job need not have the highest priority
 			keepFirst(entries, timer)
 		}
-		due := &DueTrigger{QueueTriggerRow: t, Scope: view.Scopes[t.Queue], Bounds: p.shortcut.bounds[key]}
+		due := &DueKind{QueueTriggerRow: k, Scope: view.Scopes[k.Queue], Bounds: p.shortcut.bounds[key]}
 		due.setHeads(heads[key])
-		tokens, untilToken := t.Bucket().Tokens(now)
+		tokens, untilToken := k.Bucket().Tokens(now)
 		if untilToken > 0 {
 			s.Next = min(s.Next, untilToken)
 		}
-		lane := queuerules.Lane{Settings: SettingsOf(t), Live: live[key], Tokens: tokens}
-		// A full trigger can have something to quarantine: after a lease has ended, or its limit was lowered.
+		lane := queuerules.Lane{Settings: SettingsOf(k), Live: live[key], Tokens: tokens}
+		// Even a full kind can have a job to quarantine, after a lease has expired or the attempt limit was lowered.
 		due.mayQuarantine = attempts[key] >= lane.Settings.AttemptLimit || slices.Contains(due.Sections, schema.LeasedSection)
-		mayQuarantine := (due.mayQuarantine || t.Leases == jobqueue.CountAgain) && lane.Settings.Paused.At.IsZero()
-		if s.ignoresLimits || lane.HasRoom() || mayQuarantine || jobqueue.LacksDefinition(t, s.request) { // a new definition can raise the limits
+		mayQuarantine := (due.mayQuarantine || k.Leases == jobqueue.CountAgain) && lane.Settings.Paused.At.IsZero()
+		// A full kind also stays if the claim brings a new definition, which can raise its limits.
+		if s.ignoresLimits || lane.HasRoom() || mayQuarantine || jobqueue.LacksDefinition(k, s.request) {
 			s.probed[key] = due
-			s.list.Set(entries[key], t.Turn)
+			s.list.Set(entries[key], k.Turn)
 		} else {
-			s.Obstacles.NoteFull(jobhost.Limit{Scope: view.Scopes[t.Queue], Trigger: t.Trigger}, untilToken)
+			s.Obstacles.AddFull(jobhost.Limit{Scope: view.Scopes[k.Queue], Trigger: k.Trigger}, untilToken)
 			s.SetAside(key)
-			if jobqueue.HasInheritedPause(t) {
-				s.Inherited = append(s.Inherited, t)
+			if jobqueue.HasInheritedPause(k) {
+				s.Inherited = append(s.Inherited, k)
 			}
 		}
 	}
-	s.noteTurns(view.Triggers)
+	s.applyTurns(view.Triggers)
 }
 
-// entryOf returns the entry of a trigger whose first due job is this one.
-func (s *Search) entryOf(job schema.OccurrenceRow) ListedTrigger {
+// entryOf returns the due list's entry for a kind whose first due job is job.
+func (s *Search) entryOf(job schema.OccurrenceRow) ListedKind {
 	key := job.QueueTrigger()
 	head := queuerules.Candidate{Number: job.Number, Rank: job.RequeuedRank(), Priority: job.Priority}
 	head.IsCompensation = Compensates(s.request, key) && head.Rank == 0
-	return ListedTrigger{Key: key, Limits: s.seen.NamesOf(key.Trigger), Head: head, IsTimed: job.Section() != schema.ReadySection || job.IsInSlot()}
+	return ListedKind{Key: key, Limits: s.seen.NamesOf(key.Trigger), Head: head, IsTimed: job.Section() != schema.ReadySection || job.IsInSlot()}
 }
 
-// Compensates reports whether a claim takes the jobs of a trigger as compensations.
+// Compensates reports whether a claim treats a kind's jobs as compensations, which undo the failed jobs of another
+// kind.
 func Compensates(req occurrence.ClaimOccurrences, key schema.QueueTriggerKey) bool {
 	compensated := jobqueue.CompensatedKey(key)
 	return compensated != key && req.Definitions[compensated.Trigger].GivesUp
 }
 
-// keepFirst merges an entry into that of the same trigger.
-func keepFirst(entries map[schema.QueueTriggerKey]ListedTrigger, t ListedTrigger) {
-	if old, ok := entries[t.Key]; ok {
-		t.IsTimed = t.IsTimed || old.IsTimed
-		if old.Head.Compare(t.Head) < 0 {
-			t.Head = old.Head
+// keepFirst adds k to entries. If its kind already has an entry, the job that would be picked first stays as the head.
+func keepFirst(entries map[schema.QueueTriggerKey]ListedKind, k ListedKind) {
+	if old, ok := entries[k.Key]; ok {
+		k.IsTimed = k.IsTimed || old.IsTimed
+		if old.Head.Compare(k.Head) < 0 {
+			k.Head = old.Head
 		}
 	}
-	entries[t.Key] = t
+	entries[k.Key] = k
 }
 
-// SettingsOf returns the limits of a trigger for claims. A flow is never quarantined: its worker holds one that keeps crashing.
-func SettingsOf(t schema.QueueTriggerRow) occurrence.Settings {
-	settings := queuerules.WithDefaults(t.Settings)
-	if jobstep.IsFlow(t.Trigger) {
+// SettingsOf returns the limits that a claim applies to a kind, with their defaults. A flow has no attempt limit,
+// because it is never quarantined: its worker holds a flow that keeps crashing.
+func SettingsOf(k schema.QueueTriggerRow) occurrence.Settings {
+	settings := queuerules.WithDefaults(k.Settings)
+	if jobstep.IsFlow(k.Trigger) {
 		settings.AttemptLimit = math.MaxInt
 	}
 	return settings
 }
 
-// noteTurns tells the list when the queues of some triggers were served. The turns of other workers' triggers don't count.
-func (s *Search) noteTurns(triggers []schema.QueueTriggerRow) {
-	for _, t := range triggers {
-		if t.Turn > 0 && WantsTrigger(s.request, t.Trigger) {
-			s.list.NoteServed(LineOf(s.seen, t.Key()), t.Turn)
+// applyTurns moves queues back in the list to the round-robin turns that these kinds' rows have stored. It ignores the
+// kinds that the request does not ask for.
+func (s *Search) applyTurns(kinds []schema.QueueTriggerRow) {
+	for _, k := range kinds {
+		if k.Turn > 0 && WantsKind(s.request, k.Trigger) {
+			s.list.MoveBack(LineOf(s.seen, k.Key()), k.Turn)
 		}
 	}
 }
 
-// setHeads takes the first job of each section that has a due one.
-func (t *DueTrigger) setHeads(heads []schema.OccurrenceRow) {
+// setHeads stores the first due job of each section, and adds those sections to the ones that a claim reads.
+func (k *DueKind) setHeads(heads []schema.OccurrenceRow) {
 	for _, head := range heads {
-		t.AddSections(head.Section())
+		k.AddSections(head.Section())
 		switch head.Section() {
 		case schema.RequeuedSection:
-			t.firstRequeued = head
+			k.firstRequeued = head
 		case schema.ReadySection:
-			t.firstReady = head
+			k.firstReady = head
 		default:
-			t.firstTimed = append(t.firstTimed, head)
+			k.firstTimed = append(k.firstTimed, head)
 		}
-		if head.Phase == schema.Delayed { // another claim can move it
-			head.SetReady(t.Scope.EventStore, false)
-			t.AddSections(head.Section())
+		if head.Phase == schema.Delayed { // another claim can move it to the ready jobs
+			head.SetReady(k.Scope.EventStore, false)
+			k.AddSections(head.Section())
 		}
 	}
 }
 
-// Heads returns what setHeads was given.
-func (t *DueTrigger) Heads() []schema.OccurrenceRow {
-	heads := append([]schema.OccurrenceRow{t.firstRequeued, t.firstReady}, t.firstTimed...)
+// Heads returns the first due job of each section, as the probe has found them.
+func (k *DueKind) Heads() []schema.OccurrenceRow {
+	heads := append([]schema.OccurrenceRow{k.firstRequeued, k.firstReady}, k.firstTimed...)
 	return slices.DeleteFunc(heads, func(job schema.OccurrenceRow) bool { return job.Number == 0 })
 }
 
-// AddSections leaves the copies of the trigger as they are, and so does dropSection.
-func (t *DueTrigger) AddSections(more ...schema.Section) {
-	t.Sections = slices.Concat(t.Sections, more)
-	slices.Sort(t.Sections)
-	t.Sections = slices.Compact(t.Sections)
+// AddSections adds to the sections that a claim reads. It allocates a new slice, so copies of the DueKind don't change.
+func (k *DueKind) AddSections(more ...schema.Section) {
+	k.Sections = slices.Concat(k.Sections, more)
+	slices.Sort(k.Sections)
+	k.Sections = slices.Compact(k.Sections)
 }
 
-func (t *DueTrigger) dropSection(section schema.Section) {
-	t.Sections = slices.DeleteFunc(slices.Clone(t.Sections), func(s schema.Section) bool { return s == section })
+// dropSection removes one of the sections that a claim reads. Copies of the DueKind don't change.
+func (k *DueKind) dropSection(section schema.Section) {
+	k.Sections = slices.DeleteFunc(slices.Clone(k.Sections), func(s schema.Section) bool { return s == section })
 }
 
 // A duePosition is a position in one phase of the due index.
@@ -245,12 +281,14 @@ type duePosition struct {
 	number uint64
 }
 
-// LowerBounds say after which position the scans of a trigger begin in each section. Without a bound, they read all of it.
+// LowerBounds have the position in each section of a kind behind which reads start. A section without a bound is read
+// from its beginning.
 type LowerBounds map[schema.Section]duePosition
 
-// LookUp returns the look-up for the jobs after the bound.
-func (b LowerBounds) LookUp(t schema.QueueTriggerRow, section schema.Section) schema.OccurrenceRow {
-	row := t.In(section.Phase())
+// LookUp returns the index key from which to read a section of a kind: its lower bound, or else the start of the
+// section.
+func (b LowerBounds) LookUp(k schema.QueueTriggerRow, section schema.Section) schema.OccurrenceRow {
+	row := k.In(section.Phase())
 	row.At = section.Start()
 	if bound, ok := b[section]; ok {
 		row.At = bound.At
@@ -259,7 +297,8 @@ func (b LowerBounds) LookUp(t schema.QueueTriggerRow, section schema.Section) sc
 	return row
 }
 
-// firstSection returns where a probe looks for the first ready job.
+// firstSection returns the section in which a probe starts to look for a ready job. That is the requeued one, unless
+// the bounds show that it was empty.
 func (b LowerBounds) firstSection() schema.Section {
 	_, hadRequeued := b[schema.RequeuedSection]
 	if _, isBounded := b[schema.ReadySection]; isBounded && !hadRequeued {
@@ -268,11 +307,24 @@ func (b LowerBounds) firstSection() schema.Section {
 	return schema.RequeuedSection
 }
 
-// probeTimes has how long the full probes of the claims for the same triggers took.
+// probeTimes has the durations of the full probes for one set of kinds. They show when a shortcut may pay.
 type probeTimes struct {
-	claimed int                         // how many jobs these claims have leased
-	fastest time.Duration               // of all; zero before the first
-	recent  [recentProbes]time.Duration // the newest first; zero where there was none yet
+	// claimed counts the jobs that the claims for these kinds have leased.
+	claimed int
+	// fastest is the shortest duration of any full probe, or zero before the first.
+	fastest time.Duration
+	// recent has the latest durations, newest first. Unused elements are zero.
+	recent [recentProbes]time.Duration
+}
+
+// addProbeTime records how long a full probe took, ends the current shortcut, and returns the updated times.
+func (s *Search) addProbeTime(took time.Duration) (times probeTimes) {
+	s.State.updateHints(s.request.Triggers, func(h *claimHints) {
+		h.shortcut = shortcut{}
+		h.times.add(took)
+		times = h.times
+	})
+	return times
 }
 
 func (t *probeTimes) add(took time.Duration) {
@@ -283,7 +335,8 @@ func (t *probeTimes) add(took time.Duration) {
 	t.recent[0] = took
 }
 
-// areSlowerThan reports whether all recent probes took much longer.
+// areSlowerThan reports whether each recent probe took more than slowProbe times as long as other. It is false until
+// enough jobs were claimed for their deleted index entries to be the cause.
 func (t *probeTimes) areSlowerThan(other time.Duration) bool {
 	return t.claimed >= shortcutAfterJobs && slices.Min(t.recent[:]) > slowProbe*other
 }

@@ -24,11 +24,12 @@ const (
 	stopsAtOnce    = 128 // known stops whose next entries it reads
 )
 
-// A position among the ready entries of the wake index is behind all jobs of a trigger in a queue that have the same level.
+// A position among the ready entries of the wake index is behind all jobs of a kind in a queue that have the same
+// level.
 type position struct {
-	level   int64
-	trigger string
-	queue   int64
+	level int64
+	kind  string
+	queue int64
 }
 
 func positionOf(row schema.OccurrenceRow) position {
@@ -36,11 +37,11 @@ func positionOf(row schema.OccurrenceRow) position {
 }
 
 func (p position) compare(other position) int {
-	return cmp.Or(cmp.Compare(p.level, other.level), cmp.Compare(p.trigger, other.trigger), cmp.Compare(p.queue, other.queue))
+	return cmp.Or(cmp.Compare(p.level, other.level), cmp.Compare(p.kind, other.kind), cmp.Compare(p.queue, other.queue))
 }
 
-// knownStops are the positions at which scans have stopped when they passed last. Backlogs last, so one read can get the entries
-// that follow many of them. It is safe for concurrent use.
+// knownStops are the positions at which scans have stopped when they passed last. Backlogs last, so one read can get
+// the entries that follow many of them. It is safe for concurrent use.
 type knownStops struct {
 	mu     sync.Mutex
 	sorted []position
@@ -77,32 +78,32 @@ func (k *knownStops) pass(from, to position) (wasKnown bool) {
 	return wasKnown
 }
 
-// A triggerFilter says which triggers of an event store a claim wants.
-type triggerFilter struct {
+// A kindFilter says which kinds of an event store a claim wants.
+type kindFilter struct {
 	request occurrence.ClaimOccurrences // its Triggers are sorted
 	queue   int64                       // the only one that is wanted, or 0 for all
 
 	fullKinds []string // are not wanted
 }
 
-func newTriggerFilter(req occurrence.ClaimOccurrences, queue int64) triggerFilter {
+func newKindFilter(req occurrence.ClaimOccurrences, queue int64) kindFilter {
 	if !slices.IsSorted(req.Triggers) {
 		req.Triggers = slices.Sorted(slices.Values(req.Triggers))
 	}
-	return triggerFilter{request: req, queue: queue}
+	return kindFilter{request: req, queue: queue}
 }
 
-func (f triggerFilter) wants(key schema.QueueTriggerKey) bool {
-	return (f.queue == 0 || f.queue == key.Queue) && f.wantsTrigger(key.Trigger)
+func (f kindFilter) wants(key schema.QueueTriggerKey) bool {
+	return (f.queue == 0 || f.queue == key.Queue) && f.wantsKind(key.Trigger)
 }
 
-func (f triggerFilter) wantsTrigger(trigger string) bool {
-	return WantsTrigger(f.request, trigger) && !slices.Contains(f.fullKinds, limits.KindOf(trigger))
+func (f kindFilter) wantsKind(kind string) bool {
+	return WantsKind(f.request, kind) && !slices.Contains(f.fullKinds, limits.KindOf(kind))
 }
 
 // skip returns the farthest position before which no wanted entry follows those at p.
-func (f triggerFilter) skip(p position) position {
-	if f.wantsTrigger(p.trigger) && (f.queue == 0 || p.queue < f.queue) {
+func (f kindFilter) skip(p position) position {
+	if f.wantsKind(p.kind) && (f.queue == 0 || p.queue < f.queue) {
 		p.queue = max(p.queue, f.queue-1)
 		return p
 	}
@@ -111,8 +112,8 @@ func (f triggerFilter) skip(p position) position {
 		p.queue = math.MaxInt64
 		return p
 	}
-	i, isNamed := slices.BinarySearch(names, p.trigger)
-	for isNamed && i < len(names) && names[i] == p.trigger {
+	i, isNamed := slices.BinarySearch(names, p.kind)
+	for isNamed && i < len(names) && names[i] == p.kind {
 		i++
 	}
 	if i == len(names) {
@@ -121,10 +122,10 @@ func (f triggerFilter) skip(p position) position {
 	return position{p.level, names[i], max(0, f.queue-1)}
 }
 
-// A readyScan finds the first ready job of each wanted trigger in each queue, once for each level. It is a loose index scan: its
-// cost does not depend on the length of backlogs.
+// A readyScan finds the first ready job of each wanted kind in each queue, once for each level. It is a loose index
+// scan: its cost does not depend on the length of backlogs.
 type readyScan struct {
-	filter triggerFilter
+	filter kindFilter
 	stops  *knownStops
 	at     position // it has passed all entries up to here
 	end    int64    // the level before which it ends
@@ -136,8 +137,8 @@ type readyScan struct {
 	following map[position][]schema.OccurrenceRow // the entry after each of some stops; empty if there is none
 }
 
-// advance returns the jobs that the scan finds until it ends, or has passed so many known stops. It also returns how many of these are
-// left. New stops are free: each is new only once, so the work that has caused it pays for it.
+// advance returns the jobs that the scan finds until it ends, or has passed so many known stops. It also returns how
+// many of these are left. New stops are free: each is new only once, so the work that has caused it pays for it.
 func (s *readyScan) advance(ctx context.Context, db driver.Reader, stops int) (found []schema.OccurrenceRow, left int, err error) {
 	for stops > 0 && !s.isDone {
 		if err := s.fillPage(ctx, db, min(stops-1, stopsAtOnce)); err != nil {
@@ -163,7 +164,8 @@ func (s *readyScan) advance(ctx context.Context, db driver.Reader, stops int) (f
 	return found, stops, nil
 }
 
-// fillPage leaves the page empty only at the end of the entries. If it has to read, it also looks behind so many known stops.
+// fillPage leaves the page empty only at the end of the entries. If it has to read, it also looks behind so many known
+// stops.
 func (s *readyScan) fillPage(ctx context.Context, db driver.Reader, stops int) error {
 	if len(s.page) > 0 || s.isLast {
 		return nil
@@ -202,5 +204,5 @@ func (s *readyScan) fillPage(ctx context.Context, db driver.Reader, stops int) e
 
 func (s *readyScan) lookUp(p position) schema.OccurrenceRow {
 	wake := schema.Wake{EventStore: s.filter.request.Scope.EventStore, At: p.level}
-	return schema.OccurrenceRow{Queue: p.queue, Item: schema.ItemOf(p.trigger), Wake: wake}
+	return schema.OccurrenceRow{Queue: p.queue, Item: schema.ItemOf(p.kind), Wake: wake}
 }

@@ -20,78 +20,105 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A Source is what the searches of one scope work on.
+// A search finds the kinds that a claim should take jobs from, without a transaction or a lock.
+//
+// # Steps
+//
+//  1. Probe the kinds: read the first job in each section of the due index, which tells whether a kind has a due job
+//     (probe.go). In a small scope, one round trip probes all kinds. In a large scope, the process keeps a list of due
+//     kinds, adds what a part of the wake index shows, and probes only the first ones (large.go).
+//  2. Leave out the kinds that named limits hold back, and find the next limit keys that have room (named_limits.go).
+//  3. Order the kinds by priority, and round-robin within a priority (duelist.go).
+//  4. Make a batch of the first kinds, about one for each job that the worker asks for ([Search.newBatch]).
+//  5. If the claim gets no job from that batch, it calls [Search.SetAside] and [Search.GoOn], and asks for the next
+//     one.
+//
+// A large scope finds a job only by its entry in the wake index, and no claim reads a blocked job. So every write of a
+// job sets its entry, and whoever ends a job unblocks the next one of its order key.
+//
+// An index of all ready jobs by priority and queue would make the list unnecessary. But each job would pay for its
+// entry, and a claim would have to step over the backlogs of full kinds and of other workers.
+
+// A Source has the database handle and the caches that the searches of one scope use.
 type Source struct {
-	Handle   *txn.Handle
-	Limits   *limits.Hints
-	Kinds    *jobqueue.OpenKinds // learns the rows that are read; can be nil
+	Handle *txn.Handle
+	Limits *limits.Hints
+	// Kinds caches the kinds' rows that a search reads, for leasing jobs as they are recorded. It can be nil.
+	Kinds    *jobqueue.OpenKinds
 	State    *State
 	Observer Observer
 }
 
-// An Observer learns what a search has seen of the store's clock.
+// An Observer is told the times that a search reads, so that maintenance tasks can notice a wrong clock without queries
+// of their own.
 type Observer interface {
-	// SawTime is called whenever a search begins. An error ends that search.
+	// SawTime receives the store's time whenever a search begins. An error ends that search.
 	SawTime(ctx context.Context, now time.Time) error
-	// SawLaterJob gets the first job of a section if it is not due.
+	// SawLaterJob receives the first job of a section if that job is not due yet.
 	SawLaterJob(job schema.OccurrenceRow, now time.Time)
 }
 
-// A Search finds the triggers that come first for a claim, without a transaction. In a small scope it probes all triggers at once.
-// In a large one it probes the first ones of the process's list: see large.go.
+// A Search finds the kinds with due jobs for one poll of a claim, best first. It is not safe for concurrent use.
 type Search struct {
 	Source
 	request occurrence.ClaimOccurrences
 
-	// list is nil until the search has begun. In a small scope it is the search's own.
+	// list has the kinds that may have due jobs, best first. It is nil until the search has begun. In a large scope,
+	// the searches of a process share it.
 	list *DueList
-	// large is nil in a small scope.
-	large *largeSearch
-	// fullKinds are those that a large search leaves out, because a named limit has no room for them.
-	fullKinds []string
-	// seen has the limits of the kinds as the process knew them when the search began. They divide the queues into lines.
-	seen limits.Seen
-	// book is nil until a trigger has needed it.
-	book   *limits.Book
-	rounds *KeyRounds
-	// ExpectsRoom says that the search does not read named limits. MayExpectRoom allows that, until it begins again.
-	expectsRoom, MayExpectRoom bool
-	// shortcut is open if the probes take one. If they find nothing, the search begins again without it.
+	// probed has the result for each kind that the search has probed. It is nil for a kind that has no job to give.
+	probed map[schema.QueueTriggerKey]*DueKind
+	// batchSize is how many kinds a batch gets. It grows after each batch that has leased nothing.
+	batchSize int
+	// stalled are the first kinds that SetAside has removed from the list. RestoreStalled puts them back.
+	stalled []ListedKind
+	// shortcut lets the probes skip deleted index entries, if it is open. If they then find nothing, the search
+	// restarts without it.
 	shortcut shortcut
 
-	// probed has the triggers that the search has probed. The value is nil if they have nothing to give.
-	probed map[schema.QueueTriggerKey]*DueTrigger
-	// timers has the first of the due jobs that the timed entries of the wake index have shown, for each trigger.
-	timers map[schema.QueueTriggerKey]ListedTrigger
-	// stalled are the first triggers that were set aside.
-	stalled []ListedTrigger
-	// draft is used only in a large scope.
+	// large has the state of a search in a large scope, and is nil in a small one.
+	large *largeSearch
+	// timers has, for each kind of a large scope, the best due job among the delayed jobs and expired leases that the
+	// wake index has shown.
+	timers map[schema.QueueTriggerKey]ListedKind
+	// fullKinds are the kinds that a large search leaves out in all queues, because one of their named limits is full.
+	fullKinds []string
+	// draft collects the full limit keys that hold back the jobs of a large scope: see [blockade].
 	draft blockadeDraft
-	// Inherited are the triggers with due jobs that probes have found with an inherited pause.
-	Inherited []schema.QueueTriggerRow
 
-	// Obstacles are for the report to the worker.
-	Obstacles Obstacles
-	// batchSize is how many triggers a batch needs. It grows if they turn out to be too few.
-	batchSize int
-	// ignoresLimits keeps the triggers that have due jobs but no room. It is for the lookout.
+	// seen has the named limits of each kind, as the process knew them when the search began.
+	seen limits.Seen
+	// book has what the search has read of named limits. It is nil until a kind needs it.
+	book *limits.Book
+	// rounds tracks how far the claim's polls have scanned the limit keys of each kind.
+	rounds *KeyRounds
+	// expectsRoom makes the search assume that no named limit is full, instead of reading the limits. The caller
+	// allows that by setting MayExpectRoom, which Restart clears.
+	expectsRoom, MayExpectRoom bool
+	// ignoresLimits makes the search also return kinds whose limits are full. [FindAll] sets it.
 	ignoresLimits bool
-	// Next is the least time after which a job becomes due, a lease ends or a limit lifts, of all that the search has seen. It is
-	// at most an hour.
+
+	// Inherited are the kinds with due jobs whose rows have a copy of a pause for all tenants. The caller checks
+	// whether that pause has ended.
+	Inherited []schema.QueueTriggerRow
+	// Obstacles are the full limits that the search has met. The claim reports them to its worker.
+	Obstacles Obstacles
+	// Next is the shortest time until a job becomes due, a lease ends or a limit lifts, among all that the search has
+	// seen. It is at most an hour.
 	Next time.Duration
 }
 
-// New returns a search that has not read anything yet.
+// New returns a search for the kinds that req asks for. It reads nothing until [Search.NextBatches] is called.
 func New(src Source, req occurrence.ClaimOccurrences, rounds *KeyRounds) *Search {
-	s := &Search{Source: src, request: req, rounds: rounds, batchSize: max(req.Max, leastBatch), Next: time.Hour}
+	s := &Search{Source: src, request: req, rounds: rounds, batchSize: max(req.Max, minBatch), Next: time.Hour}
 	if sc := src.State.hintsOf(req.Triggers).shortcut; time.Now().Before(sc.until) {
 		s.shortcut = sc
 	}
 	return s
 }
 
-// NextBatches returns the batch that comes first, or none if nothing is left to claim. If the database has partitions, the batches
-// of the next queues follow it.
+// NextBatches returns the best batch of kinds with due jobs, or none if nothing is left to claim. If the database has
+// partitions, a batch has the kinds of one queue, and the batches of the next queues follow it.
 func (s *Search) NextBatches(ctx context.Context) (batches []Batch, err error) {
 	for {
 		if s.list == nil {
@@ -99,7 +126,7 @@ func (s *Search) NextBatches(ctx context.Context) (batches []Batch, err error) {
 				return nil, err
 			}
 		}
-		ranked := s.rankTriggers()
+		ranked := s.rankKinds()
 		if s.large != nil {
 			hasLearnt, err := s.refine(ctx, ranked)
 			if err != nil {
@@ -109,9 +136,9 @@ func (s *Search) NextBatches(ctx context.Context) (batches []Batch, err error) {
 				continue
 			}
 		}
-		turnsBefore := uint64(0) // that the earlier batches can use
-		for _, triggers := range ranked {
-			batches = append(batches, s.newBatch(triggers, turnsBefore))
+		turnsBefore := uint64(0) // round-robin turns that the earlier batches can use
+		for _, kinds := range ranked {
+			batches = append(batches, s.newBatch(kinds, turnsBefore))
 			turnsBefore += occurrence.MaxClaims
 		}
 		if len(batches) == 0 && s.large != nil {
@@ -124,9 +151,10 @@ func (s *Search) NextBatches(ctx context.Context) (batches []Batch, err error) {
 	}
 }
 
-// begin finds out whether the scope is small, and then probes all its triggers.
+// begin makes the search's first read. In a small scope, that probes all kinds and fills s.list. In a large scope, it
+// hands over to beginLarge.
 func (s *Search) begin(ctx context.Context) error {
-	s.probed = map[schema.QueueTriggerKey]*DueTrigger{}
+	s.probed = map[schema.QueueTriggerKey]*DueKind{}
 	s.seen = s.Limits.Of(s.request.Scope.EventStore)
 	s.expectsRoom = s.MayExpectRoom && s.State.claimsWithRoom.Load() >= trustedAfter
 	var p probe
@@ -147,7 +175,8 @@ func (s *Search) begin(ctx context.Context) error {
 	if err := s.Observer.SawTime(ctx, now); err != nil {
 		return err
 	}
-	if s.shortcut.isOpen() && now.Before(s.shortcut.storeTime) { // the clock was set back, so new leases can be below the bounds
+	if s.shortcut.isOpen() && now.Before(s.shortcut.storeTime) {
+		// The clock was set back, so new leases can be below the shortcut's bounds.
 		s.shortcut = shortcut{}
 		return s.begin(ctx)
 	}
@@ -159,36 +188,47 @@ func (s *Search) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.noteProbe(view, p, heads, now)
+	s.applyProbe(view, p, heads, now)
 	if err := s.applyLimits(ctx, view.Triggers, now); err != nil || s.shortcut.isOpen() {
 		return err
 	}
-	return s.tryShortcut(ctx, view, heads, took, now)
+	if times := s.addProbeTime(took); times.areSlowerThan(times.fastest) {
+		return s.tryShortcut(ctx, view, heads, times, now)
+	}
+	return nil
 }
 
 const (
-	// leastBatch is how many due triggers a batch has at least, if there are so many. Some may turn out to be full.
-	leastBatch = 8
+	// minBatch is the smallest batch size, however few jobs a claim asks for, because some kinds may turn out to be
+	// full.
+	minBatch = 8
 	// queuesPerSearch is how many batches a search makes at a time if the database has partitions.
 	queuesPerSearch = 32
 )
 
-// A Batch is the triggers that one transaction of a claim locks. If each of them has a job to give, a claim needs no others.
+// A Batch is the kinds from which one transaction leases jobs. If each of them has a job to give, the claim needs no
+// others.
 type Batch struct {
-	Triggers []DueTrigger    // in the order of their keys
-	Outside  []RankedTrigger // those that come next
-	// LeftOut is the highest priority of the queues that were left out because they can be on other servers, or math.MinInt.
+	// Kinds are the kinds to claim from, sorted by key.
+	Kinds []DueKind
+	// Outside are the due kinds that rank next after the batch. The claim must not pass over their first jobs.
+	Outside []RankedKind
+	// LeftOut is the highest priority in the queues that were left out because they can be on other servers, or
+	// math.MinInt if there are none.
 	LeftOut int
-	// IsOneOfMany says that the scope is large, and has due triggers for further batches.
+	// IsOneOfMany reports that the scope is large, and has due kinds for further batches.
 	IsOneOfMany bool
-	// These are those of the search.
-	fullKinds   []string
-	Seen        limits.Seen
+	// Seen has the named limits of each kind, as the process knew them when the search began.
+	Seen limits.Seen
+	// ExpectsRoom reports that the search has assumed that no named limit is full, without reading the limits.
 	ExpectsRoom bool
+	// fullKinds are the kinds that the search has left out because one of their named limits is full.
+	fullKinds []string
 }
 
-// rankTriggers returns the first triggers of the list, for each batch: twice as many as it needs.
-func (s *Search) rankTriggers() [][]RankedTrigger {
+// rankKinds returns the best kinds of the list, as one slice for each batch. A small scope returns all its due kinds,
+// and a large one twice as many as a batch needs.
+func (s *Search) rankKinds() [][]RankedKind {
 	n := 2 * s.batchSize
 	if s.large == nil {
 		n = s.list.len()
@@ -197,53 +237,56 @@ func (s *Search) rankTriggers() [][]RankedTrigger {
 		return s.list.firstByQueue(queuesPerSearch, n)
 	}
 	if ranked := s.list.first(n); len(ranked) > 0 {
-		return [][]RankedTrigger{ranked}
+		return [][]RankedKind{ranked}
 	}
 	return nil
 }
 
-// newBatch takes the first of some triggers, which were probed. In a small scope, it also takes all with due jobs that are ordered by
-// time, because nothing tells their highest priority.
-func (s *Search) newBatch(ranked []RankedTrigger, turnsBefore uint64) Batch {
+// newBatch makes a batch of the first batchSize kinds of ranked, which must have been probed. In a small scope, it also
+// includes every kind whose due jobs are ordered by time, because its first job does not show its highest priority.
+// turnsBefore is how many round-robin turns to leave for earlier batches.
+func (s *Search) newBatch(ranked []RankedKind, turnsBefore uint64) Batch {
 	b := Batch{LeftOut: math.MinInt, fullKinds: s.fullKinds, Seen: s.seen, ExpectsRoom: s.expectsRoom}
 	if s.Handle.Partition != nil {
 		b.LeftOut = s.list.highestOutside(ranked[0].Key.Queue)
 	}
-	for i, t := range ranked {
-		if i < s.batchSize || (s.large == nil && t.IsTimed) {
-			due := *s.probed[t.Key]
-			due.Standing = t.Standing
+	for i, k := range ranked {
+		if i < s.batchSize || (s.large == nil && k.IsTimed) {
+			due := *s.probed[k.Key]
+			due.Standing = k.Standing
 			due.LastTurn += turnsBefore
-			b.Triggers = append(b.Triggers, due)
+			b.Kinds = append(b.Kinds, due)
 		} else {
-			b.Outside = append(b.Outside, t)
+			b.Outside = append(b.Outside, k)
 		}
 	}
 	b.IsOneOfMany = s.large != nil && len(b.Outside) > 0
-	slices.SortFunc(b.Triggers, func(a, b DueTrigger) int { return a.Key().Compare(b.Key()) })
+	slices.SortFunc(b.Kinds, func(a, b DueKind) int { return a.Key().Compare(b.Key()) })
 	return b
 }
 
-// maxStalled is how many triggers that had due jobs but gave none are probed again by the next search. Any others wait until the
-// scan of the wake index passes them, so that many paused or full triggers don't slow each claim down.
+// maxStalled bounds how many kinds the next search probes again after they had due jobs but gave none. Any others wait
+// until the scan of the wake index passes them, so that many paused or full kinds don't slow each claim down.
 const maxStalled = 32
 
-// SetAside takes a trigger out of the list that has due jobs, but can't give one now.
+// SetAside removes a kind from this search because it can't give a job now, although it has due ones.
 func (s *Search) SetAside(key schema.QueueTriggerKey) {
 	s.probed[key] = nil
 	s.draft.unexplained++
-	if t, ok := s.list.remove(key); ok && len(s.stalled) < maxStalled {
-		s.stalled = append(s.stalled, t)
+	if k, ok := s.list.remove(key); ok && len(s.stalled) < maxStalled {
+		s.stalled = append(s.stalled, k)
 	}
 }
 
-// GoOn follows a batch that has given nothing, and may give something after retryAfter. The next one is larger.
+// GoOn prepares the search for another, larger batch after one that has leased nothing. retryAfter is when that batch
+// may have a job to give.
 func (s *Search) GoOn(retryAfter time.Duration) {
 	s.Next = min(s.Next, retryAfter)
 	s.batchSize = min(2*s.batchSize, max(s.batchSize, s.list.len()))
 }
 
-// Restart lets the search begin again, without a shortcut.
+// Restart makes the next call of NextBatches read everything again, without a shortcut and without assuming that named
+// limits have room.
 func (s *Search) Restart() {
 	s.RestoreStalled()
 	s.list = nil
@@ -253,69 +296,84 @@ func (s *Search) Restart() {
 	s.shortcut = shortcut{}
 }
 
-// RestoreStalled ends the search. The triggers that it has set aside get their places back, because they can have room at any time.
+// RestoreStalled puts the kinds that were set aside back into the list, because their limits can have room again at any
+// time. Call it when the search ends.
 func (s *Search) RestoreStalled() {
-	for _, t := range s.stalled {
-		s.list.offer(t)
+	for _, k := range s.stalled {
+		s.list.offer(k)
 	}
 	s.stalled = nil
 }
 
-// Obstacles are the limits that a search has found in the way of due jobs.
+// Obstacles are the full limits that hold back due jobs, as a search or a claim has found them.
 type Obstacles struct {
 	Full       map[jobhost.Limit]bool
 	UntilToken time.Duration // the shortest wait for a rate limit, or 0
 }
 
-// NoteFull adds a limit. untilToken is 0 unless a rate or a pause is in the way.
-func (o *Obstacles) NoteFull(limit jobhost.Limit, untilToken time.Duration) {
+// AddFull records that a limit holds back due jobs. untilToken is the time until its rate or pause lets a job start, or
+// 0 if neither is in the way.
+func (o *Obstacles) AddFull(limit jobhost.Limit, untilToken time.Duration) {
 	txn.Put(&o.Full, limit, true)
 	if untilToken > 0 && (o.UntilToken == 0 || untilToken < o.UntilToken) {
 		o.UntilToken = untilToken
 	}
 }
 
-// A State is what a process remembers between its searches of one scope. Losing it costs time, and no work.
+// A State is what a process remembers between its searches of one scope. Losing it only slows down the next searches.
+// It is safe for concurrent use.
 type State struct {
-	view           *jobqueue.ViewCache
-	claimsWithRoom atomic.Int64 // see named.go
+	view *jobqueue.ViewCache
+	// claimsWithRoom counts the claims in a row that no named limit has held back: see trustedAfter.
+	claimsWithRoom atomic.Int64
 
-	mu sync.Mutex // guards the other fields, and is never held during a read
+	// mu guards the fields below. It is never held during a database read.
+	mu sync.Mutex
 
-	// hints are kept by the triggers that claims ask for: see hintsKey.
-	hints     map[string]claimHints
-	updates   uint64 // of the hints so far
+	// hints has the hints for each set of kinds that claims ask for, under its hintsKey.
+	hints map[string]claimHints
+	// updates counts the changes of hints, so that the least recently changed ones can be dropped.
+	updates   uint64
 	rotations map[schema.QueueTriggerKey]*keyRotation
 }
 
-// NewState returns a state that has no hints yet.
+// NewState returns the empty search state of a scope. view caches that scope's queues and kinds.
 func NewState(view *jobqueue.ViewCache) *State { return &State{view: view} }
 
-// maxHints bounds the memory if claims keep changing, as those of a worker do that has only spare slots left.
+// maxHints bounds how many sets of kinds a scope keeps hints for. A worker that has only spare slots left keeps
+// changing the set that it asks for.
 const maxHints = 100
 
-// claimHints are what the claims for the same triggers pass on to each other. The zero value is always valid.
+// claimHints are what a search leaves for later searches that ask for the same kinds. The zero value is always valid.
 type claimHints struct {
-	large    *largeScope    // nil until the scope has turned out to be large
-	times    probeTimes     // of full probes
-	shortcut shortcut       // it is ignored after its time
-	pending  pendingBatches // only if the database has partitions
+	// large has the shared list of due kinds. It is nil until the scope has turned out to be large.
+	large *largeScope
+	// times has the durations of recent probes that took no shortcut.
+	times probeTimes
+	// shortcut is where the next probes may start. It is ignored once it has expired.
+	shortcut shortcut
+	// pending has the batches that no claim has tried yet. Only a database with partitions has any.
+	pending pendingBatches
 
-	lastUpdate uint64 // by State.updates
+	// lastUpdate is the value of State.updates when these hints were last changed.
+	lastUpdate uint64
 }
 
-func hintsKey(triggers []string) string { return strings.Join(triggers, "\x00") }
+func hintsKey(kinds []string) string { return strings.Join(kinds, "\x00") }
 
-func (s *State) hintsOf(triggers []string) claimHints {
+// hintsOf returns a copy of the hints for the claims that ask for these kinds.
+func (s *State) hintsOf(kinds []string) claimHints {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.hints[hintsKey(triggers)]
+	return s.hints[hintsKey(kinds)]
 }
 
-func (s *State) updateHints(triggers []string, change func(*claimHints)) {
+// updateHints calls change, under s.mu, with the hints for the claims that ask for these kinds. It creates the hints if
+// there are none.
+func (s *State) updateHints(kinds []string, change func(*claimHints)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	name := hintsKey(triggers)
+	name := hintsKey(kinds)
 	hints, isKnown := s.hints[name]
 	if !isKnown && len(s.hints) >= maxHints {
 		s.dropOldestHints()
@@ -326,15 +384,15 @@ func (s *State) updateHints(triggers []string, change func(*claimHints)) {
 	txn.Put(&s.hints, name, hints)
 }
 
-// dropOldestHints needs s.mu.
+// dropOldestHints deletes the hints that were changed least recently. The caller holds s.mu.
 func (s *State) dropOldestHints() {
 	byAge := func(a, b string) int { return cmp.Compare(s.hints[a].lastUpdate, s.hints[b].lastUpdate) }
 	delete(s.hints, slices.MinFunc(slices.Collect(maps.Keys(s.hints)), byAge))
 }
 
-// NoteClaim follows a claim that has leased so many jobs. isHeldBack says that it has filled all named limits that it has met. It
-// returns the list for the claim to correct, or nil in a small scope.
-func (s *State) NoteClaim(req occurrence.ClaimOccurrences, b Batch, jobs int, isHeldBack bool) *DueList {
+// CountClaim records how many jobs a claim has leased. isHeldBack reports that the claim has filled all named limits
+// that it has met. It returns the shared list of due kinds for the claim to update, or nil in a small scope.
+func (s *State) CountClaim(req occurrence.ClaimOccurrences, b Batch, jobs int, isHeldBack bool) *DueList {
 	s.updateHints(req.Triggers, func(h *claimHints) { h.times.claimed += jobs })
 	if large := s.hintsOf(listName(req.Triggers, b.fullKinds)).large; large != nil {
 		if !isHeldBack {

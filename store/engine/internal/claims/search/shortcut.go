@@ -8,17 +8,20 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// Finished jobs leave deleted entries in the due index. Postgres keeps them until a vacuum, which an old snapshot such as that of pg_dump
-// holds up. MongoDB keeps them for a while in any case. Each scan from the beginning of a phase must step over all of them. So if a full
-// probe has become slow, claims take a shortcut for a moment: they begin where probes have found the first jobs. In a large scope they
-// also leave out the wake index, which has the same entries, and take their triggers from the list alone.
+// Finished jobs leave deleted entries in the due index. Postgres keeps them until a vacuum, which an old snapshot such
+// as that of pg_dump holds up. MongoDB keeps them for a while in any case. Each scan from the beginning of a phase must
+// step over all of them. So if a full probe has become slow, claims take a shortcut for a moment: they begin where
+// probes have found the first jobs. In a large scope they also leave out the wake index, which has the same entries,
+// and take their kinds from the list alone.
 //
-// A job that becomes ready before that position waits until the next full probe. That comes at once if the shortcut finds nothing.
+// A job that becomes ready before that position waits until the next full probe. That comes at once if the shortcut
+// finds nothing.
 //
-// A busy machine makes probes slow, too. So a shortcut is taken only if a trial shows that it is much faster than all recent probes.
+// A busy machine makes probes slow, too. So a shortcut is taken only if a trial shows that it is much faster than all
+// recent probes.
 //
-// Relays ask the database for an old snapshot instead, with a txn.SnapshotWatch. That would miss MongoDB, where a busy queue needs the
-// shortcut all the time, and a role on Postgres that may not ask.
+// Relays ask the database for an old snapshot instead, with a txn.SnapshotWatch. That would miss MongoDB, where a busy
+// queue needs the shortcut all the time, and a role on Postgres that may not ask.
 const (
 	recentProbes    = 8
 	slowProbe       = 3  // times as long as a fast one
@@ -28,8 +31,8 @@ const (
 	shortcutAfterJobs = 1_000 // that the process has claimed; fewer can't be the reason for a slow probe
 )
 
-// lowerBoundsOf returns the lower bounds of a trigger whose first jobs were these. Leases that are written later end later, so no
-// live one is below its bound. The margin is for transactions that were under way.
+// lowerBoundsOf returns the lower bounds of a kind whose first jobs were these. Leases that are written later end
+// later, so no live one is below its bound. The margin is for transactions that were under way.
 func lowerBoundsOf(heads []schema.OccurrenceRow, now time.Time) LowerBounds {
 	recently := now.Add(-time.Second)
 	b := LowerBounds{
@@ -38,7 +41,7 @@ func lowerBoundsOf(heads []schema.OccurrenceRow, now time.Time) LowerBounds {
 		schema.LeasedSection:  {At: recently.UnixMicro()},
 	}
 	for _, row := range heads {
-		if row.IsInSlot() { // a new key can have any slot
+		if row.IsInSlot() { // a new key can have any key bucket
 			delete(b, schema.ReadySection)
 		} else if row.IsDue(now) && (row.Phase == schema.Ready || row.At <= recently.UnixMicro()) {
 			b[row.Section()] = duePosition{row.At, row.Number - 1}
@@ -47,7 +50,7 @@ func lowerBoundsOf(heads []schema.OccurrenceRow, now time.Time) LowerBounds {
 	return b
 }
 
-// A shortcut has the lower bounds of some triggers.
+// A shortcut has the lower bounds of some kinds.
 type shortcut struct {
 	bounds    map[schema.QueueTriggerKey]LowerBounds
 	storeTime time.Time // of the probe that has found them
@@ -55,13 +58,13 @@ type shortcut struct {
 }
 
 // forListed returns the shortcut for some entries of a list. Due jobs that are ordered by time have no bound there.
-func (sc shortcut) forListed(triggers []ListedTrigger) shortcut {
+func (sc shortcut) forListed(kinds []ListedKind) shortcut {
 	sc.bounds = map[schema.QueueTriggerKey]LowerBounds{}
-	for _, t := range triggers {
-		if !t.IsTimed {
+	for _, k := range kinds {
+		if !k.IsTimed {
 			bounds := lowerBoundsOf(nil, sc.storeTime)
-			bounds[schema.ReadySection] = duePosition{-int64(t.Head.Priority), max(t.Head.Number, 1) - 1}
-			sc.bounds[t.Key] = bounds
+			bounds[schema.ReadySection] = duePosition{-int64(k.Head.Priority), max(k.Head.Number, 1) - 1}
+			sc.bounds[k.Key] = bounds
 		}
 	}
 	return sc
@@ -70,28 +73,20 @@ func (sc shortcut) forListed(triggers []ListedTrigger) shortcut {
 func (sc shortcut) isOpen() bool { return sc.bounds != nil }
 
 func newShortcut(view jobqueue.View, heads []schema.OccurrenceRow, now time.Time) shortcut {
-	byTrigger := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
+	byKind := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
 	for _, row := range heads {
-		byTrigger[row.QueueTrigger()] = append(byTrigger[row.QueueTrigger()], row)
+		byKind[row.QueueTrigger()] = append(byKind[row.QueueTrigger()], row)
 	}
 	s := shortcut{bounds: map[schema.QueueTriggerKey]LowerBounds{}, storeTime: now}
-	for _, t := range view.Triggers {
-		s.bounds[t.Key()] = lowerBoundsOf(byTrigger[t.Key()], now)
+	for _, k := range view.Triggers {
+		s.bounds[k.Key()] = lowerBoundsOf(byKind[k.Key()], now)
 	}
 	return s
 }
 
-// tryShortcut follows a full probe, and opens a shortcut for the next claims if that pays.
-func (s *Search) tryShortcut(ctx context.Context, view jobqueue.View, heads []schema.OccurrenceRow, took time.Duration, now time.Time) error {
-	var times probeTimes
-	s.State.updateHints(s.request.Triggers, func(h *claimHints) {
-		h.shortcut = shortcut{}
-		h.times.add(took)
-		times = h.times
-	})
-	if !times.areSlowerThan(times.fastest) {
-		return nil
-	}
+// tryShortcut times a trial probe that starts at the jobs which a slow full probe has found. If the trial is much
+// faster than all recent probes, it opens that shortcut for the next claims.
+func (s *Search) tryShortcut(ctx context.Context, view jobqueue.View, heads []schema.OccurrenceRow, times probeTimes, now time.Time) error {
 	sc := newShortcut(view, heads, now)
 	trial := s.newProbe(view, sc)
 	began := time.Now()
@@ -99,7 +94,7 @@ func (s *Search) tryShortcut(ctx context.Context, view jobqueue.View, heads []sc
 		return err
 	}
 	if times.areSlowerThan(time.Since(began)) {
-		sc.until = time.Now().Add(min(shortcutProbes*took, longestShortcut))
+		sc.until = time.Now().Add(min(shortcutProbes*times.recent[0], longestShortcut))
 		s.State.updateHints(s.request.Triggers, func(h *claimHints) { h.shortcut = sc })
 	}
 	return nil

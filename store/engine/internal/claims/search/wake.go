@@ -26,11 +26,11 @@ const (
 // A wakeScan finds jobs that may be due in the wake index, for one search. The index has two parts:
 //
 //   - Delayed jobs and leases are ordered by time. If many are due, they are moved to the ready ones.
-//   - Ready jobs are ordered by the level of their priority, by trigger and by queue: see [readyScan]. Searches go round through
-//     these, each from where the last one has stopped.
+//   - Ready jobs are ordered by the level of their priority, by kind and by queue: see [readyScan]. Searches go round
+//     through these, each from where the last one has stopped.
 type wakeScan struct {
 	db     driver.Driver
-	filter triggerFilter
+	filter kindFilter
 	stops  *knownStops
 	now    time.Time
 
@@ -46,7 +46,7 @@ type wakeScan struct {
 var firstReady = position{level: schema.WakeNow}
 
 // newWakeScan returns a scan that goes round from a position.
-func newWakeScan(db driver.Driver, filter triggerFilter, stops *knownStops, from position, now time.Time) *wakeScan {
+func newWakeScan(db driver.Driver, filter kindFilter, stops *knownStops, from position, now time.Time) *wakeScan {
 	s := &wakeScan{db: db, filter: filter, stops: stops, now: now, hasMoreTimers: true, next: time.Hour}
 	s.lastTimer.Wake = schema.Wake{EventStore: s.eventStore(), At: schema.FirstWakeTime}
 	s.restart(from)
@@ -85,7 +85,7 @@ func (s *wakeScan) nextTimed(ctx context.Context) ([]schema.OccurrenceRow, error
 	}
 	needsRepair := len(due) > 0 && (s.hasMoreTimers || slices.ContainsFunc(due, s.isWrong))
 	if needsRepair {
-		// These can belong to a paused trigger, or to another worker. Without the repair, each poll would read them again.
+		// These can belong to a paused kind, or to another worker. Without the repair, each poll would read them again.
 		moved, err := s.repairFrom(ctx, due[0])
 		if err != nil {
 			return nil, err
@@ -114,7 +114,7 @@ func (s *wakeScan) readDueTimers(ctx context.Context, limit int) (due []schema.O
 	return due, nil
 }
 
-// nextReady goes on through the ready entries, for so many known stops, and returns the first jobs of the wanted triggers.
+// nextReady goes on through the ready entries, for so many known stops, and returns the first jobs of the wanted kinds.
 func (s *wakeScan) nextReady(ctx context.Context, stops int) (all []schema.OccurrenceRow, err error) {
 	for stops > 0 && s.hasMoreReady() {
 		var found []schema.OccurrenceRow
@@ -131,7 +131,7 @@ func (s *wakeScan) nextReady(ctx context.Context, stops int) (all []schema.Occur
 	return all, s.repairWrong(ctx, all)
 }
 
-// readyAbove returns the first jobs of the wanted triggers in all levels above that of a priority.
+// readyAbove returns the first jobs of the wanted kinds in all levels above that of a priority.
 func (s *wakeScan) readyAbove(ctx context.Context, priority int) (all []schema.OccurrenceRow, err error) {
 	from, end := schema.LevelsAbove(priority)
 	for scan := s.scanFrom(position{level: from}, end); from < end && !scan.isDone; {
@@ -191,7 +191,8 @@ func (s *wakeScan) repairFrom(ctx context.Context, first schema.OccurrenceRow) (
 	return moved, err
 }
 
-// repaired returns a job with the entry that it should have. A delayed job that is due becomes ready, so that a probe sees its priority.
+// repaired returns a job with the entry that it should have. A delayed job that is due becomes ready, so that a probe
+// sees its priority.
 func repaired(row schema.OccurrenceRow, eventStore string, now time.Time) schema.OccurrenceRow {
 	switch {
 	case !row.IsDue(now):
