@@ -16,8 +16,22 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// acquire takes a connection out of the pool, which may be the caller's, and small: it does
-// not wait for ever. Give it back with [Store.release].
+// # Getting a connection
+//
+// The pool may be the user's, and may be small, so no request waits for it longer than [Options.BusyTimeout]. A request
+// gets its connection in one of three ways:
+//
+//   - A short request takes any connection of the pool: see [Store.acquire].
+//   - A long transaction, which runs a user's code or waits for a lock, first takes a slot of the
+//     [connections.Limiter]. That keeps one connection free for short requests: see [Store.acquireLong].
+//   - An urgent request, such as a lease renewal, takes a connection of the reserve pool if the main pool is exhausted:
+//     see [Store.acquireOrReserve].
+//
+// Each way also avoids a server that is no longer the primary, or that does not answer. failover.go has the rest of
+// that.
+
+// acquire takes a connection for a short request, and waits at most [Options.BusyTimeout] for it. Give it back with
+// [Store.release].
 func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	wait, cancel := context.WithTimeout(ctx, s.options.BusyTimeout)
 	defer cancel()
@@ -32,8 +46,9 @@ func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	return conn, nil
 }
 
-// acquirePrimary takes a connection of source, to a server that takes writes if it finds one. Reads need that, too:
-// a worker that polls a former primary never finds the work on the new one.
+// acquirePrimary takes a connection from source. If its server has become read-only, it resets the pools and tries once
+// more, to reach the new primary. Reads need the primary too: a worker that polls a former primary never finds the new
+// jobs.
 func (s *Store) acquirePrimary(ctx context.Context, source func(context.Context) (*pgxpool.Conn, error)) (*pgxpool.Conn, error) {
 	conn, err := source(ctx)
 	switch {
@@ -48,7 +63,9 @@ func (s *Store) acquirePrimary(ctx context.Context, source func(context.Context)
 	return conn, nil
 }
 
-// acquireAnswering takes a connection. If a silent server makes that time out, later calls avoid it.
+// acquireAnswering takes a connection from the store's pool. If that times out because a server does not answer, it
+// makes later calls avoid that server: it resets the pools, or uses the detour pool while the store's pool is still
+// trying to connect.
 func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
 	f := &s.shared.failover
 	if f.isDetouring.Load() {
@@ -76,8 +93,8 @@ func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
 	return nil, err
 }
 
-// acquireOrReserve takes a connection of the pool. If handlers use all of those, an urgent request
-// gets the reserve's, so that leases are renewed.
+// acquireOrReserve takes a connection from pool. If all are in use, an urgent request gets one from the reserve pool
+// instead, so that busy handlers can't keep leases from being renewed.
 func (s *Store) acquireOrReserve(ctx context.Context, pool *pgxpool.Pool) (*pgxpool.Conn, error) {
 	if !runner.IsUrgent(ctx) {
 		hadTime := ctx.Err() == nil
@@ -98,7 +115,7 @@ func (s *Store) acquireOrReserve(ctx context.Context, pool *pgxpool.Pool) (*pgxp
 	return conn, nil
 }
 
-// checkConn releases a connection that is unfit for a request.
+// checkConn returns an error, and releases the connection, if the connection's client encoding is not UTF8.
 func (s *Store) checkConn(conn *pgxpool.Conn) error {
 	err := checkEncoding(conn.Conn())
 	if err != nil {
@@ -107,9 +124,9 @@ func (s *Store) checkConn(conn *pgxpool.Conn) error {
 	return err
 }
 
-// checkEncoding refuses a connection on which the server takes the bytes of an id
-// for other characters: the same id would be another one there. The server tells
-// of every change of the setting, so this asks nobody.
+// checkEncoding returns an error unless the connection's client_encoding is UTF8. With another encoding, the server
+// would read the bytes of an id as a different id. The check needs no round trip, because the server reports each
+// change of that setting.
 func checkEncoding(conn *pgx.Conn) error {
 	if encoding := conn.PgConn().ParameterStatus("client_encoding"); encoding != "UTF8" {
 		return &store.UnusableError{Reason: fmt.Sprintf("the connection's client_encoding is %q; ids are compared byte by byte, so it must be UTF8", encoding)}
@@ -117,7 +134,8 @@ func checkEncoding(conn *pgx.Conn) error {
 	return nil
 }
 
-// acquireError says why a caller has got no connection.
+// acquireError turns a failed wait for a connection into the store's error: closed, context ended, busy, or the
+// driver's cause.
 func (s *Store) acquireError(ctx context.Context, err error, started time.Time) error {
 	switch {
 	case s.calls.Closed():
@@ -130,18 +148,20 @@ func (s *Store) acquireError(ctx context.Context, err error, started time.Time) 
 	return wrap(explainParameter(err, s.pool.Config().ConnString()), time.Since(started))
 }
 
-// release gives back a connection that can be the reserve's.
+// release returns a connection to its pool. If it came from the reserve pool, the store may then take another from
+// there.
 func (s *Store) release(conn *pgxpool.Conn) {
 	conn.Release()
-	if s.reserveTurn.conn.CompareAndSwap(conn, nil) {
-		<-s.reserveTurn.taken
+	if s.reserveSlot.conn.CompareAndSwap(conn, nil) {
+		<-s.reserveSlot.taken
 	}
 }
 
-// overflowPause is how long nobody tries the overflow connection after it could not be opened.
+// overflowPause is how long the limiter's overflow connection stays unused after it could not be opened.
 const overflowPause = time.Second
 
-// acquireLong is [Store.acquire] for a long transaction. Call release at its end.
+// acquireLong takes a limiter slot and then a connection, for a transaction that runs a user's code or waits for a
+// lock. It waits at most [Options.BusyTimeout] for both. Call release when the transaction has ended.
 func (s *Store) acquireLong(ctx context.Context, lane group.Lane) (_ *pgxpool.Conn, release func(), _ error) {
 	wait, cancel := context.WithTimeout(ctx, s.options.BusyTimeout)
 	defer cancel()
@@ -180,11 +200,13 @@ func (s *Store) acquireLong(ctx context.Context, lane group.Lane) (_ *pgxpool.Co
 	}
 }
 
-// reserveAfter is how long an urgent request waits for the pool.
+// reserveAfter is how often an urgent request that waits for a connection checks whether the pool is exhausted. If it
+// is, the request uses the reserve pool.
 const reserveAfter = 10 * time.Millisecond
 
-// acquireUnlessExhausted waits for a connection as long as not all of them are in use. A plain
-// time limit would also cut off the check of an idle connection to a distant server.
+// acquireUnlessExhausted waits for a connection, but gives up and reports exhausted once all connections of the pool
+// are in use. A plain timeout would not do: it would also cut off the pool's ping of an idle connection to a distant
+// server.
 func acquireUnlessExhausted(ctx context.Context, pool *pgxpool.Pool) (_ *pgxpool.Conn, exhausted bool, _ error) {
 	wait, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -199,24 +221,25 @@ func acquireUnlessExhausted(ctx context.Context, pool *pgxpool.Pool) (_ *pgxpool
 	return conn, err != nil && wait.Err() != nil && ctx.Err() == nil, err
 }
 
-// A reserveTurn limits a store to one connection of the reserve. So a store whose tables are locked
-// leaves the rest to the other stores of the pool.
-type reserveTurn struct {
-	taken chan struct{}
-	conn  atomic.Pointer[pgxpool.Conn]
+// A reserveSlot limits a store to one connection of the reserve pool at a time. So a store whose tables are locked
+// can't take the whole reserve from the other stores that share it.
+type reserveSlot struct {
+	taken chan struct{}                // has capacity 1, and is full while the slot is in use
+	conn  atomic.Pointer[pgxpool.Conn] // the reserve's connection that the store holds, or nil
 }
 
+// acquireReserve waits for the store's [reserveSlot], and then takes a connection from the reserve pool.
 func (s *Store) acquireReserve(ctx context.Context) (*pgxpool.Conn, error) {
 	select {
-	case s.reserveTurn.taken <- struct{}{}:
+	case s.reserveSlot.taken <- struct{}{}:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 	conn, err := s.shared.reserve.Acquire(ctx)
 	if err != nil {
-		<-s.reserveTurn.taken
+		<-s.reserveSlot.taken
 		return nil, err
 	}
-	s.reserveTurn.conn.Store(conn)
+	s.reserveSlot.conn.Store(conn)
 	return conn, nil
 }

@@ -19,13 +19,28 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// bodyTx is the [pgx.Tx] of a body. [Store.InTx] sends BEGIN and COMMIT itself, so the embedded transaction is one that pgx
-// only believes it has begun. Methods that pgx adds to the interface are inherited from it.
+// # The pgx.Tx that a handler gets
+//
+// The body of [Store.InTx] runs its own statements through a [bodyTx]. Before each one, the bodyTx sends what the
+// library has held back, so that the server sees everything in the order of the calls.
+//
+// It also keeps the body from ending the transaction. How much that takes depends on what the body does:
+//
+//  1. A plain statement has parameters and no semicolon, so it can't end the transaction. It needs nothing more: see
+//     [isPlain].
+//  2. Any other text is refused if it has COMMIT, ROLLBACK or the like. In case that check misses something, the
+//     [guard] is set first, which makes the server refuse a commit.
+//  3. With the connection, a savepoint or large objects, the body can send statements that this package never sees.
+//     From then on no writes are held back, and the [fuse] cuts the connection if the body goes on after the
+//     transaction has ended.
+
+// A bodyTx is the [pgx.Tx] that the body of [Store.InTx] gets. InTx sends BEGIN and COMMIT itself, so the embedded Tx
+// is only a handle, for which pgx has sent no BEGIN. Methods that pgx adds to the interface are inherited from it.
 type bodyTx struct {
-	pgx.Tx          // is never ended, so that all bodies on the connection can use it
-	ended  pgx.Tx   // answers everything with pgx.ErrTxClosed; it takes the calls that must not reach the server
-	tx     *Tx      // of this run
-	nested []pgx.Tx // at most one: see nest
+	pgx.Tx          // is never ended, so that all bodies on the connection can reuse it
+	ended  pgx.Tx   // fails each call with pgx.ErrTxClosed; for calls that must not reach the server
+	tx     *Tx      // the library's side of this run
+	nested []pgx.Tx // the handle that [bodyTx.nest] has made, if any
 
 	endings *handlertx.Endings // nil unless the body handles an HTTP request
 }
@@ -33,8 +48,8 @@ type bodyTx struct {
 // noTransactionOptions make pgx return a Tx without beginning a transaction on the server.
 var noTransactionOptions = pgx.TxOptions{BeginQuery: "SELECT 1", CommitQuery: "SELECT 1"}
 
-// newBodyTx makes the transaction of a connection, which costs round trips only the
-// first time.
+// newBodyTx returns the [bodyTx] for one run on conn. It keeps its two pgx handles with the connection, so only the
+// first run there pays the round trips that create them.
 func newBodyTx(ctx context.Context, conn *pgx.Conn, t *Tx) (*bodyTx, error) {
 	const key = "countersign"
 	endings := handlertx.CallerOf(ctx).Endings
@@ -42,7 +57,7 @@ func newBodyTx(ctx context.Context, conn *pgx.Conn, t *Tx) (*bodyTx, error) {
 	if b, ok := kept[key].(*bodyTx); ok {
 		return &bodyTx{Tx: b.Tx, ended: b.ended, tx: t, endings: endings}, nil
 	}
-	ctx, cancel := t.store.bounded(ctx)
+	ctx, cancel := t.store.withAnswerLimit(ctx)
 	defer cancel()
 	ended, err := conn.BeginTx(ctx, noTransactionOptions)
 	if err != nil {
@@ -99,8 +114,8 @@ func (b *bodyTx) Prepare(ctx context.Context, name, sql string) (*pgconn.Stateme
 	return b.guardedFor(ctx, sql, nil).Prepare(ctx, name, sql)
 }
 
-// flushed sends the pending statements, and returns the transaction for one of the body's. After the body has
-// returned, or after a failure that [Store.InTx] knows of, it returns the one that is ended.
+// flushed sends the pending statements, and returns the handle for the body's next statement. If the body has returned
+// or the run is broken, it returns a handle that fails every call.
 func (b *bodyTx) flushed(ctx context.Context) pgx.Tx {
 	t := b.tx
 	t.mu.Lock()
@@ -121,7 +136,8 @@ func (b *bodyTx) flushed(ctx context.Context) pgx.Tx {
 	return b.Tx
 }
 
-// guarded is flushed for a call that could end the transaction. It sets the guard first.
+// guarded sets the guard against commits if it is missing, and then does what [bodyTx.flushed] does. Use it before any
+// call that could end the transaction.
 func (b *bodyTx) guarded(ctx context.Context) pgx.Tx {
 	b.tx.mu.Lock()
 	b.tx.needGuard()
@@ -129,7 +145,8 @@ func (b *bodyTx) guarded(ctx context.Context) pgx.Tx {
 	return b.flushed(ctx)
 }
 
-// guardedFor is guarded for a text that must not end the transaction.
+// guardedFor returns the handle on which to run sql, with the guard set. If sql would begin or end a transaction, it
+// returns a handle that fails every call.
 func (b *bodyTx) guardedFor(ctx context.Context, sql string, args []any) pgx.Tx {
 	if isForbidden(sql, args) {
 		return b.ended
@@ -139,19 +156,21 @@ func (b *bodyTx) guardedFor(ctx context.Context, sql string, args []any) pgx.Tx 
 
 var errOnlyInTxEnds = fmt.Errorf("postgres: InTx ends the transaction when its body returns: %w", store.ErrTxDone)
 
-// Commit and Rollback do nothing: to roll back, return an error from the body. The handler of an HTTP
-// request responds with an error instead, so package idempotency has to know what it has called.
+// Commit does nothing and returns an error, because only InTx commits. It records the call for package idempotency.
 func (b *bodyTx) Commit(context.Context) error {
 	b.endings.NoteCommit()
 	return errOnlyInTxEnds
 }
 
+// Rollback does nothing and returns an error: to roll back, return an error from the body. An HTTP handler responds
+// with an error status instead, so Rollback records the call for package idempotency.
 func (b *bodyTx) Rollback(context.Context) error {
 	b.endings.NoteRollback()
 	return errOnlyInTxEnds
 }
 
-// refuse returns the error for a text that controls the transaction. COMMIT and ROLLBACK count as the methods do.
+// refuse returns the error for SQL text that would begin or end a transaction. It records COMMIT and ROLLBACK as calls
+// of the methods with those names.
 func (b *bodyTx) refuse(ctx context.Context, sql string) error {
 	word, rest := nextToken(sql)
 	if !isControl(word, rest) {
@@ -166,7 +185,7 @@ func (b *bodyTx) refuse(ctx context.Context, sql string) error {
 	return errOnlyInTxEnds
 }
 
-// Conn returns the connection, in the transaction.
+// Conn returns the transaction's connection. From then on, the library holds no writes back.
 func (b *bodyTx) Conn() *pgx.Conn { return b.unbuffered(context.Background()).Conn() }
 
 func (b *bodyTx) Begin(ctx context.Context) (pgx.Tx, error) {
@@ -179,7 +198,7 @@ func (b *bodyTx) Begin(ctx context.Context) (pgx.Tx, error) {
 
 func (b *bodyTx) LargeObjects() pgx.LargeObjects {
 	tx, err := b.nest(context.Background())
-	if err != nil { // it has no result for an error, so the run must keep it
+	if err != nil { // this method can't return an error, so break the run
 		b.tx.mu.Lock()
 		defer b.tx.mu.Unlock()
 		_ = b.tx.abort(context.Background(), err, time.Now())
@@ -188,14 +207,14 @@ func (b *bodyTx) LargeObjects() pgx.LargeObjects {
 	return tx.LargeObjects()
 }
 
-// nest returns a transaction of pgx's for savepoints and large objects, which keep it.
-// It ends with the body.
+// nest returns the pgx handle for savepoints and large objects, and creates it at the first call. Those objects keep
+// their handle, so it must be one that [bodyTx.end] can close when the run is over.
 func (b *bodyTx) nest(ctx context.Context) (pgx.Tx, error) {
 	tx := b.unbuffered(ctx)
 	if tx == b.ended {
 		return tx, nil
 	}
-	if len(b.nested) > 0 { // it numbers the savepoints
+	if len(b.nested) > 0 { // one handle must number all savepoints
 		return b.nested[0], nil
 	}
 	tx, err := tx.Conn().BeginTx(ctx, noTransactionOptions)
@@ -205,9 +224,9 @@ func (b *bodyTx) nest(ctx context.Context) (pgx.Tx, error) {
 	return tx, err
 }
 
-// unbuffered is guarded for what the body can keep, and run statements on without this package. From
-// now on, what requests write is sent at once, so that it stays in order with those
-// statements: a savepoint that is rolled back takes it back, too.
+// unbuffered prepares the run for statements that this package does not see, and returns the handle for them. It sets
+// the guard and arms the fuse. From then on, requests send their writes at once, so that these stay in order with such
+// statements, and a rollback to a savepoint undoes them too.
 func (b *bodyTx) unbuffered(ctx context.Context) pgx.Tx {
 	tx := b.guarded(ctx)
 	t := b.tx
@@ -220,7 +239,8 @@ func (b *bodyTx) unbuffered(ctx context.Context) pgx.Tx {
 	return tx
 }
 
-// end ends what the body may have kept, when the transaction is over.
+// end closes the handle for savepoints and large objects, so that the body can't use them after its transaction is
+// over.
 func (b *bodyTx) end() {
 	if len(b.nested) == 0 {
 		return
@@ -232,8 +252,9 @@ func (b *bodyTx) end() {
 	}
 }
 
-// plainRows are the rows of a body's statement that can't end the transaction: see [isPlain]. The body needs the guard only if it
-// takes the connection from them. Nothing can be sent on that while the rows are open, so the guard is set when they are closed.
+// plainRows wraps the rows of a plain statement, for which no guard was set: see [isPlain]. The body needs the guard
+// only if it takes the connection from the rows. Nothing can be sent while they are open, so the guard is then set when
+// they are closed.
 type plainRows struct {
 	pgx.Rows
 	body *bodyTx
@@ -242,7 +263,7 @@ type plainRows struct {
 	hasGivenConn bool
 }
 
-// Conn implements [pgx.Rows].
+// Conn implements [pgx.Rows]. It makes sure that the guard is set before the body can send anything on the connection.
 func (r *plainRows) Conn() *pgx.Conn {
 	r.hasGivenConn = true
 	if r.isClosed {
@@ -251,7 +272,8 @@ func (r *plainRows) Conn() *pgx.Conn {
 	return r.Rows.Conn()
 }
 
-// Close implements [pgx.Rows]. pgx also closes rows at their end and after an error, so the other methods call it then.
+// Close implements [pgx.Rows]. It sets the guard if the body has taken the connection. pgx also closes rows at their
+// end and after an error, so the other methods call Close then.
 func (r *plainRows) Close() {
 	r.Rows.Close()
 	r.isClosed = true
@@ -290,7 +312,8 @@ func (r *plainRows) closeIfFailed() {
 	}
 }
 
-// hideFrom returns the destinations of a scan. pgx would hand its own rows to a [pgx.RowScanner], so that one gets r instead.
+// hideFrom returns the destinations for a scan, with a [pgx.RowScanner] wrapped so that it gets r. pgx would pass its
+// own rows, which give out the connection without the guard.
 func (r *plainRows) hideFrom(dest []any) []any {
 	if len(dest) != 1 {
 		return dest
@@ -301,6 +324,7 @@ func (r *plainRows) hideFrom(dest []any) []any {
 	return dest
 }
 
+// A plainScanner wraps a user's [pgx.RowScanner], and passes it [plainRows] in place of pgx's own rows.
 type plainScanner struct {
 	scanner pgx.RowScanner
 	rows    *plainRows
@@ -308,11 +332,12 @@ type plainScanner struct {
 
 // ScanRow implements [pgx.RowScanner].
 func (s plainScanner) ScanRow(rows pgx.Rows) error {
-	s.rows.Rows = rows // those of a single row were not known before
+	s.rows.Rows = rows // QueryRow's rows are first seen here
 	return s.scanner.ScanRow(s.rows)
 }
 
-// A plainRow is [plainRows] for QueryRow.
+// A plainRow wraps the result of QueryRow for a plain statement. It sets the guard if a [pgx.RowScanner] takes the
+// connection.
 type plainRow struct {
 	row  pgx.Row
 	rows plainRows // has rows only if a [pgx.RowScanner] has seen them
@@ -327,13 +352,16 @@ func (r *plainRow) Scan(dest ...any) error {
 	return err
 }
 
-// A guard is a pair of statements around a body. The second fails if the body has ended the transaction,
-// even if it has begun another.
+// A guard is a pair of statements that detects a body which has ended InTx's transaction. set runs before the body
+// could do that, and release just before COMMIT. release fails if the transaction has ended in between, even if another
+// has begun.
 type guard struct {
 	set, release string
 	code         string // the SQLSTATE of that failure
 }
 
+// commitRefusal is the name of a setting that does not exist. The cursor guard reads it, so it appears in the error of
+// a body's COMMIT.
 const commitRefusal = "countersign: only InTx may commit this transaction"
 
 var (
@@ -345,8 +373,8 @@ var (
 		code:    "34000",
 	}
 
-	// settingGuard takes no snapshot. It is for a body that begins with SET TRANSACTION, which the
-	// server refuses after the first snapshot.
+	// settingGuard detects a body's COMMIT, but can't prevent it. It takes no snapshot, so it is used for a body that
+	// begins with SET TRANSACTION, which the server refuses after the first snapshot.
 	settingGuard = guard{
 		set:     "SET LOCAL countersign.guard = 1",
 		release: "SELECT pg_catalog.current_setting('countersign.guard')::integer",
@@ -354,18 +382,19 @@ var (
 	}
 )
 
-// The cursor is the most expensive statement of a small transaction, because the server plans it each time. A body of
-// [Store.InTx] that only makes requests and passes plain statements to Exec, Query and QueryRow can't end its transaction, and needs
-// none. All else that it does sets the guard first, which can take a round trip. So after such a body, the next
-// ones begin with the guard.
+// guardedAfterNeed is how many runs begin with the guard after one body has needed it. Other runs leave it out, because
+// the server plans its cursor each time, which makes it the most expensive statement of a small transaction. A body
+// that only makes requests and runs plain statements never needs it. Setting it later can take a round trip.
 const guardedAfterNeed = 1000
 
-// expectsGuardNeed reports whether a new body should begin with the guard.
+// expectsGuardNeed reports whether a new run should begin with the guard, because a recent body has needed it. It
+// counts the run against [guardedAfterNeed].
 func (s *Store) expectsGuardNeed() bool {
 	return s.guardsLeft.Load() > 0 && s.guardsLeft.Add(-1) >= 0
 }
 
-// needGuard makes the guard precede the body's next statement. The caller holds t.mu.
+// needGuard queues the guard if this run has none yet, and makes the store's next runs begin with it. The caller holds
+// t.mu.
 func (t *Tx) needGuard() {
 	t.store.guardsLeft.Store(guardedAfterNeed)
 	buffer, ok := t.s.(*bufferedSession)
@@ -373,12 +402,13 @@ func (t *Tx) needGuard() {
 		return
 	}
 	t.body.lacksGuard = false
-	if buffer.conn.PgConn().TxStatus() != 'E' { // a failed transaction can't commit, and the release still fails in a later one
+	// A failed transaction needs no guard: it can't commit, and the guard's release still fails in a later one.
+	if buffer.conn.PgConn().TxStatus() != 'E' {
 		buffer.pending = append(buffer.pending, &pgsql.Statement{Text: t.body.guard.set})
 	}
 }
 
-// explain returns errEndedByBody if err is the failure of release.
+// explain returns [errEndedByBody] if err is the failure of the guard's release statement, and otherwise err.
 func (g guard) explain(release *pgsql.Statement, err error) error {
 	if e := serverError(err); e != nil && e.Code == g.code && !release.Done {
 		return errEndedByBody
@@ -386,39 +416,45 @@ func (g guard) explain(release *pgsql.Statement, err error) error {
 	return err
 }
 
+// isRefusedCommit reports whether err is the error with which the cursor guard fails a body's own COMMIT.
 func isRefusedCommit(err error) bool {
 	e := serverError(err)
 	return e != nil && strings.Contains(e.Message, commitRefusal)
 }
 
-// isLateSetTransaction reports whether the server has refused SET TRANSACTION.
+// isLateSetTransaction reports whether the server has refused SET TRANSACTION because the transaction had run a query
+// already.
 func isLateSetTransaction(err error) bool {
 	e := serverError(err)
 	return e != nil && e.Code == activeTransaction && e.Routine != "PreventInTransactionBlock"
 }
 
-// A fuse stops a connection from sending once its transaction has ended. It is for statements that do
-// not pass through this package, which would run in autocommit then. The protocol trace is the only
-// hook that pgx offers on an open connection. It formats each parameter and each row as text, and can't be paused for
-// them, because nothing would resume it before the next statement. So a [statementHook] blows the fuse without arming
-// it.
+// A fuse stops a connection from sending once its transaction has ended. It is for a body's statements that bypass this
+// package, and would otherwise run in autocommit mode.
+//
+// An armed fuse reads pgx's protocol trace, the only hook that pgx offers on an open connection. The trace is slow,
+// because it formats each parameter and row as text, and it can't be paused, because nothing would resume it before the
+// next statement. So a [statementHook], which sees all statements anyway, blows the fuse without arming it.
 type fuse struct {
 	frontend *pgproto3.Frontend // nil unless the fuse is armed
 	socket   net.Conn
-	blown    atomic.Bool
+	blown    atomic.Bool // the transaction has ended while the body ran
 
-	// Writes that an eager [bufferedSession] has held back can be overtaken by the body's statements. So a later
-	// rollback to a savepoint could undo the wrong ones, and the run must not commit.
+	// hasHeldWrites says that an eager [bufferedSession] has held writes back, which the body's statements can
+	// overtake. hasLostOrder says that a rollback to a savepoint has followed. That may have undone the wrong writes,
+	// so the run must not commit.
 	hasHeldWrites, hasLostOrder atomic.Bool
 }
 
+// arm starts reading the connection's protocol trace.
 func (f *fuse) arm(conn *pgx.Conn) {
 	f.socket = conn.PgConn().Conn()
 	f.frontend = conn.PgConn().Frontend()
 	f.frontend.Trace(f, pgproto3.TracerOptions{SuppressTimestamps: true})
 }
 
-// Write gets one line for each message of the protocol.
+// Write receives pgx's trace, one line for each protocol message. It blows the fuse when the server reports that no
+// transaction is open, and closes the socket if anything is sent after that.
 func (f *fuse) Write(line []byte) (int, error) {
 	switch {
 	case bytes.HasPrefix(line, []byte("B\tReadyForQuery\t")) && bytes.HasSuffix(line, []byte("I\n")):
@@ -432,7 +468,8 @@ func (f *fuse) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// disarm makes the connection usable again, unless somebody has tried to send on it.
+// disarm stops the protocol trace, and lets the connection send again. A connection that the fuse has closed stays
+// closed.
 func (f *fuse) disarm(conn *pgx.Conn) {
 	if f.frontend == nil || conn.IsClosed() { // pgx closes in the background, and still reads the hook
 		return
@@ -449,14 +486,15 @@ func isPlain(sql string, args []any) bool {
 	return len(args) > 0 && !slices.ContainsFunc(args, isOption) && !strings.Contains(sql, ";") && !controlsTransaction(sql)
 }
 
-// isForbidden reports whether a body may not run sql. A single statement with parameters controls no
-// transaction, but it can be the name of a prepared one, such as "start".
+// isForbidden reports whether a body may not run sql, because it begins or ends a transaction. A single statement with
+// parameters is always allowed: it can't do that, though it may look so if it is the name of a prepared statement, such
+// as "start".
 func isForbidden(sql string, args []any) bool {
 	hasParameters := slices.ContainsFunc(args, func(arg any) bool { return !isOption(arg) })
 	return (!hasParameters || strings.Contains(sql, ";")) && controlsTransaction(sql)
 }
 
-// isOption reports whether pgx takes an argument for itself.
+// isOption reports whether a query's argument is an option for pgx, and not the value of a parameter.
 func isOption(arg any) bool {
 	switch arg.(type) {
 	case pgx.QueryExecMode, pgx.QueryRewriter, pgx.QueryResultFormats, pgx.QueryResultFormatsByOID:
@@ -487,7 +525,8 @@ func controlsTransaction(sql string) bool {
 	return false
 }
 
-// isControl is controlsTransaction for the statement that begins with a word. ROLLBACK TO a savepoint is the body's.
+// isControl reports whether the statement with the first token word and the remainder rest begins or ends a
+// transaction. ROLLBACK TO a savepoint does neither.
 func isControl(word, rest string) bool {
 	switch strings.ToUpper(word) {
 	case "BEGIN", "START", "COMMIT", "END", "ABORT":
@@ -532,7 +571,8 @@ func nextToken(sql string) (token, rest string) {
 	}
 }
 
-// skipComment returns what follows the comment that sql is inside of.
+// skipComment returns the text after the end of a block comment, which can be nested. sql begins just after the
+// comment's "/*".
 func skipComment(sql string) string {
 	for depth := 1; depth > 0; {
 		at := commentMark.FindStringIndex(sql)

@@ -16,6 +16,12 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
+// # A transaction that the caller has begun
+//
+// [Store.Tx] and [Store.TxSQL] run requests in a transaction that the caller begins and commits. The library can't
+// repeat such a transaction, or add anything to its COMMIT. So each write is sent at once, inside a savepoint, and
+// [Tx.Committed] does what must follow the commit.
+
 // Tx lets requests join a transaction that you have begun on the store's database. They
 // commit together with your own statements, or not at all. After your Commit has returned
 // nil, call [Tx.Committed]. Until then, AckSafe of the results is false. [Store.InTx] does
@@ -37,12 +43,14 @@ func (s *Store) TxSQL(tx *sql.Tx) *Tx {
 	return t
 }
 
-// isNil also sees a nil pointer of one of pgx's types.
+// isNil reports whether tx is nil, or a nil pointer of one of pgx's types.
 func isNil(tx pgx.Tx) bool {
 	v := reflect.ValueOf(tx)
 	return tx == nil || (v.Kind() == reflect.Pointer && v.IsNil())
 }
 
+// join returns a Tx for a caller's own transaction. Its requests all fail if the store is closed, or if none says that
+// the caller has passed nil.
 func (s *Store) join(none bool) *Tx {
 	t := s.newTx(countersign.CallersSettlement())
 	switch {
@@ -54,8 +62,8 @@ func (s *Store) join(none bool) *Tx {
 	return t
 }
 
-// withSavepoint carries out a request in a transaction of the caller's. If the request
-// fails, the transaction can go on.
+// withSavepoint runs one request inside a savepoint of the caller's transaction, so that the transaction can go on if
+// the request fails.
 func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(context.Context, driver.Tx) error) error {
 	started := time.Now()
 	savepoint := &pgsql.Statement{Text: "SAVEPOINT countersign_request"}
@@ -72,11 +80,11 @@ func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(contex
 			x.queued = []*pgsql.Statement{{Text: "ROLLBACK TO SAVEPOINT countersign_request"}}
 		}
 	default:
-		t.queueNotices(x)
+		t.queueNotifications(x)
 	}
 	// From here on the end of the caller's context must not break the transaction, which is
 	// the caller's.
-	late, cancel := patient(ctx)
+	late, cancel := withGracePeriod(ctx)
 	defer cancel()
 	if !x.sent && x.run(late) != nil { // the state must be known while the savepoint exists
 		return t.undoFrom(ctx, savepoint, x.failed, started)
@@ -85,7 +93,7 @@ func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(contex
 		_ = t.undo(ctx, errEndedByCaller, started)
 		return store.ErrTxDone
 	}
-	if !x.polls {
+	if !x.skipsLocked {
 		t.queueWAL(x)
 	}
 	if e := x.run(late, &pgsql.Statement{Text: "RELEASE SAVEPOINT countersign_request"}); e != nil {
@@ -101,7 +109,7 @@ var callersState = newStateQuery(", (pg_catalog.date_part('epoch', pg_catalog.no
 func (t *Tx) askCallersState() *pgsql.Statement {
 	before := t.snapshot.transaction
 	return t.store.ask(callersState, func(row []any) {
-		t.snapshot.sessionState = t.store.noteState(row)
+		t.snapshot.sessionState = t.store.recordState(row)
 		t.snapshot.transaction = row[stateColumns].(int64)
 		t.wasEnded = before != 0 && before != t.snapshot.transaction
 	})
@@ -115,39 +123,40 @@ func (t *Tx) queueWAL(x *transaction) {
 	}
 }
 
-// noticeLock is the advisory lock of the one transaction of a caller's that may have notices. The server's lock for such commits is
-// shared by all schemas, and so is this one. Step 17 of the schema uses the next number for the inserts into new_jobs.
-const noticeLock = 0x636f756e74657230 // "counter0"
+// notifyLock is the advisory lock that lets only one caller's transaction at a time include a NOTIFY. All schemas share
+// it, as they share the server's own lock for such commits. Step 17 of the schema uses the next number for the inserts
+// into new_jobs.
+const notifyLock = 0x636f756e74657230 // "counter0"
 
-// queueNotices adds a request's notices to a caller's transaction, whose COMMIT is not ours to add something to. The server carries out
-// the commits of such transactions one after another, each with its own wait for the disk. So only the transaction that gets
-// noticeLock has notices, and the others leave theirs to [Tx.Committed]. If nobody calls that, their work is found by the next poll.
-func (t *Tx) queueNotices(x *transaction) {
-	for _, text := range x.told {
+// queueNotifications adds a request's notifications to a caller's transaction, if that gets [notifyLock]. The server
+// commits transactions with a NOTIFY one at a time, each with its own wait for the disk. So the others leave their
+// notifications to [Tx.Committed]. If nobody calls that, the next poll finds their work.
+func (t *Tx) queueNotifications(x *transaction) {
+	for _, text := range x.notifications {
 		x.queued = append(x.queued, &pgsql.Statement{
 			Text:  "SELECT CASE WHEN pg_catalog.pg_try_advisory_xact_lock($1::bigint) THEN pg_catalog.pg_notify($2::text, $3::text)::text END",
-			Args:  []any{int64(noticeLock), channel(t.store.options.Schema), text},
+			Args:  []any{int64(notifyLock), channel(t.store.options.Schema), text},
 			Types: []driver.Type{driver.Text},
 			OnRow: func(row []any) {
-				if row[0] == nil && !slices.Contains(t.told, text) {
-					t.told = append(t.told, text)
+				if row[0] == nil && !slices.Contains(t.notifications, text) {
+					t.notifications = append(t.notifications, text)
 				}
 			},
 		})
 	}
 }
 
-// undoFrom is [Tx.undo] for a request whose savepoint may have been refused. Then nothing was done, and the caller can go on: by
-// closing its open rows, or by going back to a savepoint of its own if its transaction had failed before.
+// undoFrom is [Tx.undo] for a request whose savepoint may have been refused. Then nothing was done, and the caller can
+// go on: by closing its open rows, or by going back to a savepoint of its own if its transaction had failed before.
 func (t *Tx) undoFrom(ctx context.Context, savepoint *pgsql.Statement, err error, started time.Time) error {
-	isRefused := errors.Is(err, errBesideOpenRows) || (serverError(err) != nil && !isOutside(err))
+	isRefused := errors.Is(err, errBlockedByOpenRows) || (serverError(err) != nil && !isOutside(err))
 	if isRefused && !savepoint.Done {
 		return txError(ctx, err, started)
 	}
 	return t.undo(ctx, err, started)
 }
 
-// undo takes back what a request has done before it failed, and returns its error.
+// undo rolls a failed request back to its savepoint, and returns the request's error.
 func (t *Tx) undo(ctx context.Context, err error, started time.Time) error {
 	if isOutside(err) {
 		t.wasEnded = true
@@ -159,7 +168,7 @@ func (t *Tx) undo(ctx context.Context, err error, started time.Time) error {
 		t.done = true
 		return err
 	}
-	ctx, cancel := patient(ctx)
+	ctx, cancel := withGracePeriod(ctx)
 	defer cancel()
 	for _, text := range []string{"ROLLBACK TO SAVEPOINT countersign_request", "RELEASE SAVEPOINT countersign_request"} {
 		// One after the other: a transaction that failed takes the first only.
@@ -197,20 +206,20 @@ func (t *Tx) Committed() {
 		return
 	}
 	t.end()
-	t.tellOthers()
-	if t.committed != nil && !t.wasEnded && t.isCommitted() && t.store.confirmBeside(t.snapshot.sessionState) == nil {
+	t.sendNotifications()
+	if t.committed != nil && !t.wasEnded && t.isCommitted() && t.store.confirmOnSideConn(t.snapshot.sessionState) == nil {
 		t.committed()
 	}
 }
 
-// tellOthers sends the notices that a caller's transaction has left out.
-func (t *Tx) tellOthers() {
+// sendNotifications sends the notifications that a caller's transaction could not include: see [Tx.queueNotifications].
+func (t *Tx) sendNotifications() {
 	t.mu.Lock()
-	told := t.told
-	t.told = nil
+	notifications := t.notifications
+	t.notifications = nil
 	t.mu.Unlock()
-	if len(told) > 0 { // the store can be nil
-		t.store.tell(told)
+	if len(notifications) > 0 { // the store can be nil
+		t.store.notify(notifications)
 	}
 }
 

@@ -13,13 +13,27 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// commit runs the statements and COMMIT, and lets the server answer for a while after the
-// caller's context has ended. Then it tells others. That is one round trip, or two with a
-// synchronous standby. After a long silence it is one more: see [idleTimer.checkSession].
+// # Committing
+//
+// A commit sends the transaction's last statements and COMMIT in one round trip. It ends in one of three ways:
+//
+//   - It returns nil only if the transaction is durable: on the server's disk, and on the synchronous standby if there
+//     is one. Only then are other processes notified.
+//   - It returns an [*unknownError] if COMMIT may have taken effect, but no answer or no confirmation came. Nobody may
+//     repeat the transaction then.
+//   - Any other error means that nothing was committed.
+//
+// Durability depends on settings that can change at any time. So each transaction runs a [stateQuery] before its
+// COMMIT, which turns synchronous_commit on if it is off, and finds out whether there is a standby. If there is one,
+// COMMIT gets a round trip of its own: see standby.go.
+
+// commit sends the statements and COMMIT, and after a success sends the notifications to other processes. It still
+// waits a moment for the answer after ctx has ended. It takes one round trip, or two with a synchronous standby, and
+// one more after a long idle time: see [idleTimer.checkSession].
 func (s *Store) commit(
-	ctx context.Context, conn *pgx.Conn, idle *idleTimer, statements []*pgsql.Statement, wal walWrite, told []string,
+	ctx context.Context, conn *pgx.Conn, idle *idleTimer, statements []*pgsql.Statement, wal walWrite, notifications []string,
 ) (err error) {
-	ctx, cancel := patient(ctx)
+	ctx, cancel := withGracePeriod(ctx)
 	defer cancel()
 	if s.expectsStandby.Load() {
 		err = s.commitSeparately(ctx, conn, idle, statements, wal)
@@ -28,36 +42,39 @@ func (s *Store) commit(
 		err = s.commitInBatch(ctx, conn, append(statements, s.askState(&state)), &state)
 	}
 	if err == nil {
-		s.tell(told)
+		s.notify(notifications)
 	}
 	return err
 }
 
-// commitWithoutStandby is [Store.commit] for a transaction whose server has just said that it has no standby.
-func (s *Store) commitWithoutStandby(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, told []string) error {
-	ctx, cancel := patient(ctx)
+// commitWithoutStandby commits as [Store.commit] does, but sends no state query. Use it only if the transaction's own
+// state query has just shown that there is no standby.
+func (s *Store) commitWithoutStandby(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, notifications []string) error {
+	ctx, cancel := withGracePeriod(ctx)
 	defer cancel()
 	err := s.commitInBatch(ctx, conn, statements, &sessionState{})
 	if err == nil {
-		s.tell(told)
+		s.notify(notifications)
 	}
 	return err
 }
 
-// commitInBatch sends COMMIT with the statements, which can fill in state.
+// commitInBatch sends the statements and COMMIT in one round trip. One of the statements may fill in state. If that
+// shows a standby, it then waits for the standby's confirmation.
 func (s *Store) commitInBatch(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, state *sessionState) error {
 	end := &pgsql.Statement{Text: "COMMIT"}
 	err := pgxSession{conn}.run(ctx, append(statements, end)...)
-	if end.Tag == "COMMIT" { // whatever became of the connection after that
+	if end.Tag == "COMMIT" { // it has committed, even if the connection failed afterwards
 		return s.confirm(ctx, conn, *state) // a batch does not show whether the wait for a standby was cancelled
 	}
 	return failedCommit(conn, end, err)
 }
 
-// errRolledBack says that the server answered COMMIT by ROLLBACK.
+// errRolledBack says that the server answered COMMIT with ROLLBACK, as it does in a transaction that has failed.
 var errRolledBack = &store.UnavailableError{Reason: "not committed", Err: errors.New("postgres: the server answered COMMIT by ROLLBACK")}
 
-// failedCommit returns the error of a batch whose COMMIT, which is end, was not confirmed.
+// failedCommit returns the error of a batch in which the COMMIT statement, end, did not succeed. That is an
+// [*unknownError] unless it is certain that nothing was committed.
 func failedCommit(conn *pgx.Conn, end *pgsql.Statement, err error) error {
 	switch {
 	case end.Tag != "":
@@ -69,6 +86,9 @@ func failedCommit(conn *pgx.Conn, end *pgsql.Statement, err error) error {
 	return &unknownError{err}
 }
 
+// commitSeparately commits on a server that is expected to have a synchronous standby. It sends the statements first,
+// and COMMIT in a second round trip, which shows whether the standby has confirmed it. wal is the write that makes
+// COMMIT wait for the standby.
 func (s *Store) commitSeparately(
 	ctx context.Context, conn *pgx.Conn, idle *idleTimer, statements []*pgsql.Statement, wal walWrite,
 ) error {
@@ -88,25 +108,28 @@ func (s *Store) commitSeparately(
 	return err
 }
 
-// The server evaluates the columns from left to right, so the state is that from before the change of the setting.
+// stateBeforeEarlyUnlock reads the session's state, and then turns synchronous_commit off for the transaction. The
+// server evaluates columns from left to right, so the state is that from before the change.
 var stateBeforeEarlyUnlock = newStateQuery(", pg_catalog.set_config('synchronous_commit', 'off', true)")
 
-// commitUnlockingEarly is [Store.commit] for a transaction whose locks must not wait for the disk.
+// commitUnlockingEarly commits so that the transaction's locks are released before the disk flush, and still returns
+// only when the commit is durable. Claims use it, so that the next claim need not wait for the disk.
 //
 //  1. It commits asynchronously, which releases the locks.
 //  2. In the same round trip, a second transaction locks ownRow, and commits synchronously. That writes WAL, and the
 //     WAL is flushed in order, so the first commit is on disk when the second is. A logical message would do too, but
-//     change data capture would get one for each claim. It is sent only if the row was taken.
-//  3. If the server has got a synchronous standby meanwhile, [Store.flushWAL] follows, because a batch does not show whether its wait was cancelled.
+//     change data capture would get one for each claim. So one is sent only if another transaction has locked ownRow.
+//  3. If the server has got a synchronous standby meanwhile, [Store.flushWAL] follows, because a batch does not show
+//     whether its wait was cancelled.
 //
 // Any error after step 1 is an unknown outcome.
-func (s *Store) commitUnlockingEarly(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, ownRow *driver.Read, told []string) error {
-	ctx, cancel := patient(ctx)
+func (s *Store) commitUnlockingEarly(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, ownRow *driver.Read, notifications []string) error {
+	ctx, cancel := withGracePeriod(ctx)
 	defer cancel()
 	var state sessionState
 	end := &pgsql.Statement{Text: "COMMIT"}
 	lock := s.texts.Find(ownRow)
-	statements = append(statements, s.ask(stateBeforeEarlyUnlock, func(row []any) { state = s.noteState(row) }), end)
+	statements = append(statements, s.ask(stateBeforeEarlyUnlock, func(row []any) { state = s.recordState(row) }), end)
 	settings := &pgsql.Statement{Text: "SELECT " + flushAtCommit + ", " + pgsql.PlannerSettings[lock.Planning].Set}
 	statements = append(statements, settings, lock)
 	err := ownSession{conn}.run(ctx, statements...)
@@ -119,17 +142,18 @@ func (s *Store) commitUnlockingEarly(ctx context.Context, conn *pgx.Conn, statem
 		err = s.flushWAL(ctx, conn, state.server)
 	}
 	if err == nil {
-		s.tell(told)
+		s.notify(notifications)
 	}
 	return err
 }
 
-// patient is the context of what must not be cut off while it is under way.
-func patient(ctx context.Context) (context.Context, context.CancelFunc) {
+// withGracePeriod returns a context for statements that should not be cut off, such as COMMIT. It ends a second after
+// ctx, and after [answerTimeout] at the latest.
+func withGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) {
 	return remote.Patient(ctx, answerTimeout)
 }
 
-// unknownError says that COMMIT was sent, and that its result was not seen.
+// An unknownError says that COMMIT was sent, and that it is not known whether the transaction is durably committed.
 type unknownError struct{ err error }
 
 func (e *unknownError) Error() string { return e.err.Error() }
@@ -143,8 +167,8 @@ func isUnknown(err error) bool {
 
 const rollbackTimeout = 5 * time.Second
 
-// rollback ends the transaction. A connection on which that fails does not go back to the
-// pool: Release looks at its state.
+// rollback rolls back the connection's transaction, if one is open. It ignores errors, because the pool discards a
+// connection that is released inside a transaction.
 func rollback(conn *pgx.Conn) {
 	if conn.IsClosed() || conn.PgConn().TxStatus() == 'I' {
 		return
@@ -154,27 +178,27 @@ func rollback(conn *pgx.Conn) {
 	_, _ = conn.Exec(ctx, "ROLLBACK")
 }
 
-// A sessionState is what the server says about itself and the current transaction. Settings change at
-// any time, and a pooler can change the server. So it is asked for together with other statements,
-// and not once for a connection.
+// A sessionState describes the server and the current transaction. It is read in each transaction, and not once per
+// connection, because settings can change at any time and a pooler can switch servers.
 type sessionState struct {
 	server      serverID // 0 until the server has answered
-	transaction int64    // of a caller's: its start in microseconds, which tells it from the session's next one
+	transaction int64    // the start of a caller's transaction in microseconds, which identifies it
 	hasStandby  bool     // commits wait for a synchronous standby
 	hasSnapshot bool     // all statements read one snapshot: REPEATABLE READ or SERIALIZABLE
 }
 
-// A serverID tells one run of one server from all others. It is the server's start in microseconds.
+// A serverID identifies a server process, and changes with a restart or a failover. It is the server's start time in
+// microseconds.
 type serverID int64
 
 const selectServerID = "(pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time()) * 1000000)::bigint"
 
-// The server looks up each function of a statement at each call, which is most of what asking for the state costs. So a store
-// whose server has named no standby asks only for the names. If one appears, the store takes it for a synchronous one, and asks
-// in full from then on.
+// These expressions are the columns of a [stateQuery]. Most of its cost is that the server looks up each function at
+// each call. So a store whose server has named no standby reads only standbyNames. If a name appears, the store treats
+// it as a synchronous standby, and reads waitedFor from then on.
 const (
 	standbyNames = "pg_catalog.current_setting('synchronous_standby_names')"
-	// waitedFor is NULL if there are names, but commits don't wait for them.
+	// waitedFor is the list of standby names, or NULL if there are names but commits don't wait for them.
 	waitedFor = "CASE WHEN " + standbyNames + " = '' OR pg_catalog.current_setting('synchronous_commit') NOT IN ('off', 'local')" +
 		" AND NOT pg_catalog.pg_is_in_recovery() THEN " + standbyNames + " END"
 	isolationLevel = "pg_catalog.current_setting('transaction_isolation')"
@@ -186,15 +210,18 @@ const (
 const flushAtCommit = "CASE pg_catalog.current_setting('synchronous_commit')" +
 	" WHEN 'off' THEN pg_catalog.set_config('synchronous_commit', 'local', true) END"
 
-// A stateQuery returns a [sessionState] without its transaction, and can have more columns. Every transaction that
-// writes the library's records runs one before its commit, so it also carries [flushAtCommit].
+// A stateQuery is a SELECT that returns a [sessionState], except for its transaction, and may have further columns. It
+// also applies [flushAtCommit], because every transaction that writes the library's records runs one before its commit.
 type stateQuery struct {
-	short, full *pgsql.Carrier
+	short, full *pgsql.Carrier // short is for a server that has named no standby, and full for any other
 	types       []driver.Type
 }
 
+// stateColumns is the number of columns that every [stateQuery] begins with.
 const stateColumns = 4
 
+// newStateQuery returns a [stateQuery] with further columns. more is their SQL, with a leading comma, and moreTypes has
+// the types of those that are read.
 func newStateQuery(more string, moreTypes ...driver.Type) stateQuery {
 	text := func(standbys string) string {
 		return "SELECT " + selectServerID + ", " + standbys + ", " + isolationLevel + ", " + flushAtCommit + more
@@ -206,21 +233,23 @@ func newStateQuery(more string, moreTypes ...driver.Type) stateQuery {
 	}
 }
 
+// onlyState is the [stateQuery] without further columns.
 var onlyState = newStateQuery("")
 
-// What a store knows about the names of standbys.
+// These are the values of Store.standbyNames. They say whether the server has ever listed synchronous_standby_names.
 const (
 	namesUnknown int32 = iota
 	namesAbsent
 	namesSeen
 )
 
-// askState returns the statement that fills in state.
+// askState returns a statement that reads the session's state into state.
 func (s *Store) askState(state *sessionState) *pgsql.Statement {
-	return s.ask(onlyState, func(row []any) { *state = s.noteState(row) })
+	return s.ask(onlyState, func(row []any) { *state = s.recordState(row) })
 }
 
-// ask returns the statement for a query.
+// ask returns the statement for a state query, which passes its row to onRow. It takes the query's short form if the
+// server has never named a standby.
 func (s *Store) ask(q stateQuery, onRow func(row []any)) *pgsql.Statement {
 	form := q.full
 	if s.standbyNames.Load() == namesAbsent {
@@ -229,8 +258,9 @@ func (s *Store) ask(q stateQuery, onRow func(row []any)) *pgsql.Statement {
 	return &pgsql.Statement{Text: form.Text, Carrier: form, Types: q.types, OnRow: onRow}
 }
 
-// noteState returns the state of a row of a [stateQuery].
-func (s *Store) noteState(row []any) sessionState {
+// recordState parses the row of a [stateQuery]. It also remembers the server's id and whether it has a standby, for
+// later transactions.
+func (s *Store) recordState(row []any) sessionState {
 	names, isText := row[1].(string)
 	level, _ := row[2].(string)
 	state := sessionState{
@@ -248,18 +278,21 @@ func (s *Store) noteState(row []any) sessionState {
 	return state
 }
 
-// freshState is how long the opening's answer about standbys is good for the commit. The server takes a new standby into use in each
-// of its processes separately, so it promises nothing either for the commits of that moment.
+// freshState is how long a transaction's state query stays valid for its commit. A standby that is added within that
+// time is missed. The server promises nothing for such commits either, because each of its processes adopts a new
+// standby separately.
 const freshState = 10 * time.Millisecond
 
-// hasJustSeenNoStandby reports whether a body's commit need not ask for the state again. If the server names any standby, the body
-// could have changed synchronous_commit.
+// hasJustSeenNoStandby reports whether the transaction has found out within [freshState] that there is no standby, so
+// that its commit needs no state query. It is false if the server names any standby, because the body could have
+// changed synchronous_commit.
 func (t *Tx) hasJustSeenNoStandby() bool {
 	return t.snapshot.server != 0 && t.store.standbyNames.Load() == namesAbsent && time.Since(t.snapshot.askedAt) < freshState
 }
 
-// renewState asks for an ageing state again, in the statement that changes the planner's settings for st. So the commit
-// that soon follows needs no statement for it.
+// renewState queues a state query before st if the transaction's last one is about to expire. The query is nearly free
+// there, because st needs a statement for the planner's settings anyway. It saves a statement in the commit that soon
+// follows.
 func (t *transaction) renewState(st *pgsql.Statement) {
 	_, isBuffered := t.s.(*bufferedSession)
 	now := time.Now()
@@ -267,6 +300,6 @@ func (t *transaction) renewState(st *pgsql.Statement) {
 		return
 	}
 	t.queued = append(t.queued, t.store.ask(onlyState, func(row []any) {
-		t.snapshot.sessionState, t.snapshot.askedAt = t.store.noteState(row), now
+		t.snapshot.sessionState, t.snapshot.askedAt = t.store.recordState(row), now
 	}))
 }

@@ -33,7 +33,7 @@ func (s *Store) hasFirstFormat(ctx context.Context, conn *pgxpool.Conn) (found b
 // them. That takes longer with more rows, so only ctx limits it, and the wait for another process
 // that converts.
 func (s *Store) convertFirstFormat(ctx context.Context) error {
-	brief, cancel := s.bounded(ctx)
+	brief, cancel := s.withAnswerLimit(ctx)
 	defer cancel()
 	conn, err := s.acquireFirst(brief)
 	if err != nil {
@@ -178,7 +178,7 @@ func generateStatements(ctx context.Context, conn *pgxpool.Conn, query string, a
 	return pgx.CollectRows(rows, pgx.RowTo[string])
 }
 
-// The statements of convert.go. $1 is the schema, $2 the names of the old tables, and $3 the prefix that they get.
+// The statements of the conversion. $1 is the schema, $2 the names of the old tables, and $3 the prefix that they get.
 
 // firstFormatQuery looks at a column, because both formats have the same version numbers.
 const firstFormatQuery = `SELECT EXISTS (

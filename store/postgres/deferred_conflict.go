@@ -21,8 +21,8 @@ import (
 //  4. That run commits only if a request has returned the conflict. A body that has used up its input skips the record, and would
 //     otherwise commit without what its first run wrote.
 
-// noteFailedInserts keeps what the next runs must know after a failure that a deferred insert may have caused.
-func (run *bodyRun) noteFailedInserts(err error) {
+// recordFailedInserts keeps what the next runs must know after a failure that a deferred insert may have caused.
+func (run *bodyRun) recordFailedInserts(err error) {
 	isAssumedWrongly := wasAssumedWrongly(err)
 	if !isAssumedWrongly && !isInsertRace(err) {
 		return

@@ -11,14 +11,15 @@ import (
 // On a full disk, the server still takes a row that fits a page that it has, such as the regular report of a process. So that report
 // can't tell alerts that other writes fail, and the store remembers their last such error.
 
-// A fullDisk is an error that says so, and its time.
+// A fullDisk records the last "disk full" error, and when it happened.
 type fullDisk struct {
 	err error
 	at  time.Time
 }
 
-// noteFullDisk follows each transaction, also one that a statement of the user's has ended. err can be nil.
-func (s *Store) noteFullDisk(err error) {
+// recordFullDisk remembers err if it says that the server's disk is full. Call it after each transaction, also after
+// one that a user's statement has failed. err can be nil.
+func (s *Store) recordFullDisk(err error) {
 	if err == nil {
 		return
 	}

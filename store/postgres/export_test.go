@@ -22,7 +22,7 @@ func AnswerIn(d time.Duration) (restore func()) {
 }
 
 // Hearing reports whether the store hears of other processes' appends.
-func (s *Store) Hearing() bool { return s.subscription.IsHearing.Load() }
+func (s *Store) Hearing() bool { return s.subscription.IsListening.Load() }
 
 // Statements returns the statements that the store has made.
 func (s *Store) Statements() []string { return s.texts.All() }
@@ -79,7 +79,7 @@ func (s *Store) OldSnapshotAfter(ctx context.Context, wait time.Duration) (*insp
 
 // IsHarmful reports whether a store with many dead rows would report a snapshot now.
 func IsHarmful(s inspect.OldSnapshot) bool {
-	return snapshotHolder{OldSnapshot: s, now: time.Now(), deadRows: leastDeadRows}.isHarmful()
+	return snapshotHolder{OldSnapshot: s, now: time.Now(), deadRows: minDeadRows}.isHarmful()
 }
 
 // Channel returns where the notices of a schema are sent.

@@ -8,33 +8,39 @@ import (
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
+// # Guesses
+//
+// A guess is an optimistic write: the engine has decided on cached rows, and one statement writes on the condition that
+// they are unchanged. If they are, the whole transaction takes one round trip. If not, nothing is written, and the
+// engine reads as usual.
+
 // GuessesLoosely implements [driver.LooseGuesser].
-func (*guesser) GuessesLoosely() bool { return true }
+func (*ownTx) GuessesLoosely() bool { return true }
 
 // Guess implements [driver.Guesser].
-func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...driver.Write) (bool, error) {
+func (o *ownTx) Guess(ctx context.Context, same []driver.Same, writes ...driver.Write) (bool, error) {
 	if !fitsOneStatement(same, writes) {
 		return false, nil
 	}
-	st := g.store.texts.Guess(same, writes)
+	st := o.store.texts.Guess(same, writes)
 	var err error
-	g.store.unlessStuck(g.conn, g.store.options.BusyTimeout/8, func() {
-		if !belong(writes, same) || g.store.expectsStandby.Load() {
+	o.store.unlessStuck(o.conn, o.store.options.BusyTimeout/8, func() {
+		if !areUnderLockedRows(writes, same) || o.store.expectsStandby.Load() {
 			st.Planning = pgsql.AnyPlan // the transaction has all settings
-			err = g.store.commit(ctx, g.conn, g.timerForCommit(), append(g.begin(briefly), st), noWAL, nil)
+			err = o.store.commit(ctx, o.conn, o.timerForCommit(), append(o.begin(shortLockWait), st), noWAL, nil)
 			return
 		}
 		// The statement is a transaction of its own. Its new rows belong to those that it
 		// locks, so it waits for nobody but who has locked a whole table.
-		late, cancel := patient(ctx)
+		late, cancel := withGracePeriod(ctx)
 		defer cancel()
 		var state sessionState
-		ask := g.store.askState(&state)
+		ask := o.store.askState(&state)
 		ask.Text = ask.Carrier.Setting[st.Planning]
-		err = (ownSession{g.conn}).run(late, ask, st)
+		err = (ownSession{o.conn}).run(late, ask, st)
 		switch {
 		case err == nil:
-			err = g.store.confirm(ctx, g.conn, state)
+			err = o.store.confirm(ctx, o.conn, state)
 		case surelyNotCommitted(err):
 			err = lostConnection(err)
 		default:
@@ -43,17 +49,17 @@ func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...drive
 	})
 	switch {
 	case err == nil:
-		if g.done = st.Number() == 1; g.done {
-			g.store.tell(g.told)
+		if o.done = st.Number() == 1; o.done {
+			o.store.notify(o.notifications)
 		}
-		return g.done, nil
+		return o.done, nil
 	case isUnknown(err):
-		g.failed = err
+		o.failed = err
 		return false, err
 	case serverError(err) != nil && !idledOut(err): // a row is there already, or somebody was in the way
 		return false, nil
 	}
-	g.failed = err
+	o.failed = err
 	return false, err
 }
 
@@ -67,9 +73,9 @@ func fitsOneStatement(same []driver.Same, writes []driver.Write) bool {
 	return len(same)+len(writes) <= pgsql.MaxShapes
 }
 
-// belong reports whether the key of each new row has the key of a row that is locked, as those of an owner have:
-// then no other transaction can be inserting the same.
-func belong(writes []driver.Write, same []driver.Same) bool {
+// areUnderLockedRows reports whether the key of each written row contains the key of a row that the guess locks, as the
+// rows of an owner do. Then no other transaction can be inserting the same row.
+func areUnderLockedRows(writes []driver.Write, same []driver.Same) bool {
 	locked := map[any]bool{}
 	for _, s := range same {
 		for i := range s.Len() {
@@ -92,15 +98,15 @@ func belong(writes []driver.Write, same []driver.Same) bool {
 }
 
 // RehearseGuess reports whether Guess would commit, and writes nothing. Only [driver.Faults.Wrap] calls it.
-func (g *guesser) RehearseGuess(ctx context.Context, same []driver.Same, writes ...driver.Write) (bool, error) {
+func (o *ownTx) RehearseGuess(ctx context.Context, same []driver.Same, writes ...driver.Write) (bool, error) {
 	if !fitsOneStatement(same, writes) {
 		return false, nil
 	}
-	defer rollback(g.conn)
-	st := g.store.texts.Guess(same, writes)
+	defer rollback(o.conn)
+	st := o.store.texts.Guess(same, writes)
 	var err error
-	g.store.unlessStuck(g.conn, g.store.options.BusyTimeout/8, func() {
-		err = (pgxSession{g.conn}).run(ctx, &pgsql.Statement{Text: beginReadCommitted}, lockTimeout(briefly), st)
+	o.store.unlessStuck(o.conn, o.store.options.BusyTimeout/8, func() {
+		err = (pgxSession{o.conn}).run(ctx, &pgsql.Statement{Text: beginReadCommitted}, lockTimeout(shortLockWait), st)
 	})
 	switch {
 	case err == nil:
@@ -108,6 +114,6 @@ func (g *guesser) RehearseGuess(ctx context.Context, same []driver.Same, writes 
 	case serverError(err) != nil && !idledOut(err): // as in Guess
 		return false, nil
 	}
-	g.failed = err
+	o.failed = err
 	return false, err
 }

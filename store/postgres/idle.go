@@ -24,7 +24,7 @@ import (
 //   - Any other transaction of InTx gets no limit. Its locks may be all that keeps a second handler from running
 //     alongside one that is still alive.
 //
-// [idleNeeds.chooseLimit] applies these rules, and the rest of this file sends its result to the server.
+// [idleNeeds.chooseLimit] applies these rules, and [ownTx.begin] and [Tx.newOpening] send its result to the server.
 //
 // The server says why it ends a session, but the client may never read that: with TLS or on a Unix socket, its next
 // write fails first. If that write has a COMMIT, the outcome is unknown. [idleTimer.checkSession] prevents that.
@@ -44,8 +44,8 @@ const (
 // idleNeeds are the facts that decide the idle limit of a transaction. An ordinary request has the zero value.
 type idleNeeds struct {
 	leasedUntil    time.Time     // the deadline of a runner that holds a lease
-	isSlow         bool          // [guesser.ExpectSlowWork] was called, or an earlier attempt has lost its connection
-	isContended    bool          // [guesser.LimitIdleTime] was called
+	isSlow         bool          // [ownTx.ExpectSlowWork] was called, or an earlier attempt has lost its connection
+	isContended    bool          // [ownTx.LimitIdleTime] was called
 	contendedLimit time.Duration // the argument of that call
 	upload         time.Duration // the time that the transaction's large writes can need to reach the server
 }
@@ -76,6 +76,8 @@ func shortenIdleLimit(milliseconds string) string {
 	return setIdleLimit("LEAST(" + milliseconds + "::text::bigint, " + ofServer + ")")
 }
 
+// setTCPTimeout returns the call that sets tcp_user_timeout until the transaction ends. It does so only on Linux,
+// because other servers would log each time that they can't.
 func setTCPTimeout(parameter string) string {
 	return "CASE WHEN pg_catalog.version() LIKE '%linux%' THEN pg_catalog.set_config('tcp_user_timeout', " + parameter + "::text, true) END"
 }
@@ -83,23 +85,24 @@ func setTCPTimeout(parameter string) string {
 // slowestUplink is 1 Mbit/s, in bytes.
 const slowestUplink = 125_000
 
-// allowUpload lengthens the idle limit by the time that the queued writes can need to reach the server, which counts a message that is
-// still arriving as idle time. That takes a round trip, so small writes do without. Call it before the writes are sent.
-func (g *guesser) allowUpload(ctx context.Context) error {
-	upload := time.Duration(g.unsentBytes) * time.Second / slowestUplink
-	g.unsentBytes = 0
-	if upload < g.idle.limit/2 || g.idle.limit == answerTimeout || g.failed != nil || g.conn.PgConn().TxStatus() == 'I' {
+// allowUpload lengthens the idle limit by the time that the queued writes can need to reach the server, which counts a
+// message that is still arriving as idle time. That takes a round trip, so small writes do without. Call it before the
+// writes are sent.
+func (o *ownTx) allowUpload(ctx context.Context) error {
+	upload := time.Duration(o.unsentBytes) * time.Second / slowestUplink
+	o.unsentBytes = 0
+	if upload < o.idle.limit/2 || o.idle.limit == answerTimeout || o.failed != nil || o.conn.PgConn().TxStatus() == 'I' {
 		return nil
 	}
-	g.needs.upload += upload
-	g.idle.limit, _ = g.needs.chooseLimit()
-	g.idle.restart()
-	lengthen := &pgsql.Statement{Text: "SELECT " + setIdleLimit("$1"), Args: []any{formatTimeout(g.idle.limit)}}
-	if g.needs.isContended {
+	o.needs.upload += upload
+	o.idle.limit, _ = o.needs.chooseLimit()
+	o.idle.restart()
+	lengthen := &pgsql.Statement{Text: "SELECT " + setIdleLimit("$1"), Args: []any{formatTimeout(o.idle.limit)}}
+	if o.needs.isContended {
 		lengthen.Text += ", " + setTCPTimeout("$1")
 	}
-	g.failed = g.s.run(ctx, lengthen)
-	return g.failed
+	o.failed = o.s.run(ctx, lengthen)
+	return o.failed
 }
 
 // openWithoutSnapshot returns the settings of the opening for a body that begins with SET TRANSACTION. The opening of
@@ -153,7 +156,7 @@ func (t *idleTimer) checkSession(ctx context.Context, conn *pgx.Conn) error {
 	return nil
 }
 
-// restart notes that a round trip begins.
+// restart resets the estimate of the idle time. Call it when a round trip begins. It does nothing on a nil timer.
 func (t *idleTimer) restart() {
 	if t != nil {
 		t.since = time.Now()

@@ -34,18 +34,18 @@ func (s *snapshot) isPinned(r *driver.Read) bool {
 	return changed || s.shown[r.Table]
 }
 
-// besideTimeout is how long a read waits for a second connection if it can do without. Behind a pooler,
+// sideConnTimeout is how long a read waits for a second connection if it can do without. Behind a pooler,
 // users' transactions can hold all that the server has. A snapshot of this age is too young to miss a
 // record that was written and pruned.
-const besideTimeout = time.Second
+const sideConnTimeout = time.Second
 
 var (
 	errOldSnapshot = errors.New("postgres: another transaction has committed what this one's snapshot does not show")
 	errOtherServer = errors.New("postgres: a second connection leads to another server")
 )
 
-// readBeside reads what is committed now, outside of the transaction.
-func (t *transaction) readBeside(ctx context.Context, limit time.Duration, reads []*driver.Read) error {
+// readOnSideConn reads what is committed now, outside of the transaction.
+func (t *transaction) readOnSideConn(ctx context.Context, limit time.Duration, reads []*driver.Read) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	conn, err := t.store.shared.reading.Acquire(ctx)
@@ -65,7 +65,7 @@ func (t *transaction) readBeside(ctx context.Context, limit time.Duration, reads
 // checkSnapshot fails the transaction if the request rests on an absent row, and its look-ups by key
 // would find something else now.
 func (t *transaction) checkSnapshot(ctx context.Context, reads []*driver.Read) error {
-	if t.snapshot == nil || !t.snapshot.hasSnapshot || !t.missed {
+	if t.snapshot == nil || !t.snapshot.hasSnapshot || !t.reliesOnAbsence {
 		return nil
 	}
 	var old, fresh []*driver.Read
@@ -78,11 +78,11 @@ func (t *transaction) checkSnapshot(ctx context.Context, reads []*driver.Read) e
 	if len(old) == 0 {
 		return nil
 	}
-	if time.Since(t.snapshot.began) < besideTimeout {
-		if t.readBeside(ctx, besideTimeout, fresh) != nil {
-			return nil //nolint:nilerr // see besideTimeout
+	if time.Since(t.snapshot.began) < sideConnTimeout {
+		if t.readOnSideConn(ctx, sideConnTimeout, fresh) != nil {
+			return nil //nolint:nilerr // see sideConnTimeout
 		}
-	} else if err := t.readBeside(ctx, t.store.options.BusyTimeout, fresh); err != nil {
+	} else if err := t.readOnSideConn(ctx, t.store.options.BusyTimeout, fresh); err != nil {
 		t.failed = &store.UnavailableError{Reason: "the transaction's snapshot can't be checked on a second connection: " + err.Error()}
 		return t.failed
 	}

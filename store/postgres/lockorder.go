@@ -39,7 +39,7 @@ func (run *bodyRun) beforeLock(r *driver.Read) (before, after []*pgsql.Statement
 		}
 	}
 	if run.isOutOfOrder {
-		before, after = []*pgsql.Statement{lockTimeout(briefly)}, []*pgsql.Statement{lockTimeout(run.store.options.BusyTimeout)}
+		before, after = []*pgsql.Statement{lockTimeout(shortLockWait)}, []*pgsql.Statement{lockTimeout(run.store.options.BusyTimeout)}
 	}
 	return before, after
 }

@@ -9,65 +9,74 @@ import (
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
-// How often those who wait for events look: while the store listens, and while it
-// does not.
+// # Notifications
+//
+// After a commit, a store wakes the workers of other processes with NOTIFY on its schema's channel. It receives their
+// notifications through the pool's [connections.Listener]. Notifications can get lost, so whoever waits for one also
+// polls.
+
+// These are the intervals at which waiting workers and readers poll: while the store receives notifications, and while
+// it does not.
 const (
-	lookListening = 2 * time.Second
-	lookPolling   = 250 * time.Millisecond
+	pollWhileListening  = 2 * time.Second
+	pollWithoutListener = 250 * time.Millisecond
 )
 
-// channel is where the appends of a schema are told of. A schema's name may be as
-// long as a channel's.
+// channel returns the name of a schema's NOTIFY channel. It hashes the schema's name, which may be as long as a
+// channel's can be.
 func channel(schema string) string {
 	h := fnv.New128a()
 	_, _ = h.Write([]byte("countersign/events/" + schema)) // never fails
 	return "countersign_events_" + hex.EncodeToString(h.Sum(nil))
 }
 
-// notices are the statements that tell others.
-func notices(schema string, told []string) []*pgsql.Statement {
-	all := make([]*pgsql.Statement, len(told))
-	for i, text := range told {
+// notifyStatements returns a NOTIFY statement for each text, on the schema's channel.
+func notifyStatements(schema string, notifications []string) []*pgsql.Statement {
+	all := make([]*pgsql.Statement, len(notifications))
+	for i, text := range notifications {
 		all[i] = &pgsql.Statement{Text: "SELECT pg_catalog.pg_notify($1::text, $2::text)", Args: []any{channel(schema), text}}
 	}
 	return all
 }
 
-// tell tells other processes. That is not a part of any transaction: the server carries out the commits of transactions with notices
-// one after another, and would wait for the disk each time.
-func (s *Store) tell(told []string) {
-	s.teller.Tell(&s.calls, told, func(ctx context.Context, told []string) {
+// notify sends notifications to other processes in the background, and ignores failures. They are not part of the
+// transaction that caused them, because the server commits transactions with a NOTIFY one at a time, each with its own
+// wait for the disk.
+func (s *Store) notify(notifications []string) {
+	s.teller.Tell(&s.calls, notifications, func(ctx context.Context, notifications []string) {
 		if conn, err := s.acquireAnswering(ctx); err == nil {
-			_ = pgxSession{conn}.run(ctx, notices(s.options.Schema, told)...)
+			_ = pgxSession{conn}.run(ctx, notifyStatements(s.options.Schema, notifications)...)
 			s.release(conn)
 		}
 	})
 }
 
-// Watch implements [driver.Driver].
-func (d database) Watch(ctx context.Context, heard func(string)) (time.Duration, error) {
+// Watch implements [driver.Driver]. The first call subscribes onNotify to the notifications of other processes. It
+// returns how often the caller must poll as well.
+func (d database) Watch(ctx context.Context, onNotify func(string)) (time.Duration, error) {
 	if err := d.s.enterOutsideBody(ctx); err != nil {
 		return 0, err
 	}
 	defer d.s.calls.Leave()
 	if d.s.options.PollOnly {
-		return lookPolling, nil
+		return pollWithoutListener, nil
 	}
-	d.s.subscribe.Do(func() { d.s.listenUntilClosed(heard) })
-	if d.s.subscription.IsHearing.Load() {
-		return lookListening, nil
+	d.s.subscribe.Do(func() { d.s.listenUntilClosed(onNotify) })
+	if d.s.subscription.IsListening.Load() {
+		return pollWhileListening, nil
 	}
-	return lookPolling, nil
+	return pollWithoutListener, nil
 }
 
-// listenUntilClosed subscribes to the channel of the store's schema. Close waits for the end of that.
-func (s *Store) listenUntilClosed(heard func(string)) {
+// listenUntilClosed subscribes onNotify to the channel of the store's schema, until the store is closed. Close waits
+// until it has unsubscribed.
+func (s *Store) listenUntilClosed(onNotify func(string)) {
 	open := s.calls.EnterAgain()
 	if open == nil {
 		return
 	}
 	s.subscription.Channel = channel(s.options.Schema)
-	s.subscription.Heard = heard
+	s.subscription.OnNotify = onNotify
 	s.shared.listener.Add(&s.subscription)
 	context.AfterFunc(open, func() {
 		defer s.calls.Leave()

@@ -74,7 +74,7 @@ const insufficientPrivilege = "42501"
 
 // The limits of [snapshotHolder.isHarmful]. docs/reference/telemetry.md has them too.
 const (
-	leastDeadRows = 500
+	minDeadRows = 500
 
 	longHold         = time.Minute
 	someTransactions = 100
@@ -100,7 +100,7 @@ func (h snapshotHolder) isHarmful() bool {
 	isAgeKnown := !h.Since.IsZero()
 	age := h.now.Sub(h.Since)
 	switch {
-	case h.deadRows < leastDeadRows:
+	case h.deadRows < minDeadRows:
 		return false
 	case h.Holder == inspect.StandbyHolder || h.Holder == inspect.SlotHolder:
 		return !h.isInherited && h.Transactions >= standbyTransactions

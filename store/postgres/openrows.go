@@ -19,11 +19,11 @@ import (
 // cached, so one that ever reads in the transaction always fails then. One that only writes, as Send without a key and an id does,
 // is held back as usual. If it lacks something that a busy process knows, it asks on a second connection.
 
-var errBesideOpenRows = &store.StatementError{Err: errors.New("postgres: a query of the transaction has left rows open, and nothing can be sent beside open rows: read them all or close them first")}
+var errBlockedByOpenRows = &store.StatementError{Err: errors.New("postgres: a query of the transaction has left rows open, and nothing can be sent beside open rows: read them all or close them first")}
 
 var errRollbackAfterOpenRows = &store.StatementError{Err: errors.New("postgres: the transaction has written beside open rows, and then rolled back to a savepoint: close the rows first, or take the handle from postgres.OpenDB")}
 
-// explainBusy returns errBesideOpenRows if they have caused err. pgx's error for that has no type of its own.
+// explainBusy returns errBlockedByOpenRows if they have caused err. pgx's error for that has no type of its own.
 func explainBusy(b batcher, err error) error {
 	if !pgconn.SafeToRetry(err) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
@@ -33,7 +33,7 @@ func explainBusy(b batcher, err error) error {
 		conn = holder.Conn()
 	}
 	if conn != nil && conn.PgConn().IsBusy() {
-		return errBesideOpenRows
+		return errBlockedByOpenRows
 	}
 	return err
 }
@@ -57,13 +57,13 @@ func explainBusySQL(ctx context.Context, tx *sql.Tx, err error) error {
 		}
 	}
 	if slices.ContainsFunc(busyTexts, func(text string) bool { return strings.Contains(cause.Error(), text) }) {
-		return errBesideOpenRows
+		return errBlockedByOpenRows
 	}
 	return err
 }
 
-// isBesideOpenRows reports whether the request's writes can be held back, while nothing can be sent.
-func (t *transaction) isBesideOpenRows() bool {
+// hasOpenRows reports whether the request's writes can be held back, while nothing can be sent.
+func (t *transaction) hasOpenRows() bool {
 	buffer, holdsWrites := t.s.(*bufferedSession)
 	return holdsWrites && t.snapshot != nil && buffer.conn.PgConn().IsBusy()
 }
@@ -73,8 +73,8 @@ func areOfProperties(reads []*driver.Read) bool {
 	return !slices.ContainsFunc(reads, func(r *driver.Read) bool { return r.Table.Name != "store" })
 }
 
-// askBeside runs a statement on a second connection. A failure is that of the transaction.
-func (t *transaction) askBeside(ctx context.Context, st *pgsql.Statement) error {
+// runOnSideConn runs a statement on a second connection. A failure is that of the transaction.
+func (t *transaction) runOnSideConn(ctx context.Context, st *pgsql.Statement) error {
 	ctx, cancel := context.WithTimeout(ctx, max(t.store.options.BusyTimeout, time.Second))
 	defer cancel()
 	conn, err := t.store.shared.reading.Acquire(ctx)

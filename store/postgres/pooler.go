@@ -49,7 +49,7 @@ func (s *Store) isStillReadOnly(ctx context.Context, conn *pgx.Conn) bool {
 	if !pgconfig.IsReadOnly(conn.PgConn()) || data[key] != nil {
 		return false
 	}
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withAnswerLimit(ctx)
 	defer cancel()
 	var setting string
 	err := conn.QueryRow(ctx, "SHOW transaction_read_only").Scan(&setting)
@@ -75,7 +75,7 @@ func (s *Store) checkPooler(caller context.Context, canSwitch bool) (err error) 
 		return nil
 	}
 	defer func() { s.shared.isPoolerChecked.Store(err == nil) }()
-	ctx, cancel := s.bounded(caller)
+	ctx, cancel := s.withAnswerLimit(caller)
 	defer cancel()
 	conn, err := s.acquireFirst(ctx)
 	if err != nil {

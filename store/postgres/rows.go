@@ -11,28 +11,41 @@ import (
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
-// A transaction is a [driver.Tx]. What it writes is sent with the next read, or at the end.
+// # Reads and writes
+//
+// A [transaction] turns the engine's reads and writes into statements, with as few round trips as it can:
+//
+//   - Write, Reserve and Notify send nothing. Statements are queued, and go out in order with the next read or with the
+//     commit. Notifications follow the commit.
+//   - Read is one round trip. It locks rows first, then reads the server's clock, and then all unlocked rows in one
+//     statement.
+//
+// After a statement has failed, the transaction sends nothing more, and each later round trip returns that error.
+
+// A transaction implements [driver.Tx] on a session. It serves either one of the library's own transactions, as part of
+// an [ownTx], or a single request in a user's [Tx]. Its writes are queued, and sent with the next read or at the end.
 type transaction struct {
-	store  *Store
-	s      session
-	body   *bodyRun           // nil, unless it is the transaction of a body
-	queued []*pgsql.Statement // to be sent before anything else
-	sent   bool               // something was sent
-	wrote  bool
-	brief  bool     // somebody waits for this transaction: a lock is not waited for
-	told   []string // notices
-	now    time.Time
-	failed error // of a statement: the transaction can't go on
+	store         *Store
+	s             session
+	body          *bodyRun           // the current run of InTx's body; nil outside of InTx
+	queued        []*pgsql.Statement // to be sent before anything else
+	sent          bool               // at least one round trip was made
+	wrote         bool               // a write was queued or sent
+	failsOnLock   bool               // others wait for this transaction, so a lock timeout is not retried
+	notifications []string           // the texts to send to other processes after the commit
+	now           time.Time          // the server's time, as of the last lock or call of Now
+	failed        error              // the error of a statement; the transaction can't go on after it
 
-	snapshot *snapshot // nil, unless it is a request that can write, in a user's transaction
-	locked   bool      // it has locked rows
-	missed   bool      // it has reserved a name, or found no row to lock
-	polls    bool      // it has passed over locked rows
+	snapshot        *snapshot // of the user's transaction; nil in the library's own, and in a plain read
+	locked          bool      // it has locked rows
+	reliesOnAbsence bool      // it has reserved a name, or found no row to lock
+	skipsLocked     bool      // it has read with SKIP LOCKED, as a poll does
 
-	estimatesTime bool // Now goes on from the server's last answer, and locks don't ask for a new one
+	estimatesTime bool // Now extrapolates from the server's last answer, and locks don't read the clock
 }
 
-// run sends what is queued and then the statements, in one round trip.
+// run sends the queued statements and then the given ones, in one round trip. After a failure, it only returns that
+// error again.
 func (t *transaction) run(ctx context.Context, statements ...*pgsql.Statement) error {
 	if t.failed != nil {
 		return t.failed
@@ -49,15 +62,16 @@ func (t *transaction) run(ctx context.Context, statements ...*pgsql.Statement) e
 	return t.failed
 }
 
-// Read implements [driver.Reader]. Rows are locked first. Then one statement reads the rest:
-// at READ COMMITTED its snapshot is taken after the locks. For higher levels see isolation.go.
+// Read implements [driver.Reader]. It takes the row locks first, and then reads everything else in one statement, so
+// that at READ COMMITTED it sees all that was committed before it got the locks. isolation.go handles the higher
+// levels.
 func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	var statements []*pgsql.Statement
 	var locks []*driver.Read
 	rest := make([]*driver.Read, 0, len(reads))
 	for _, r := range reads {
 		r.Found = driver.Rows{Width: len(r.Shown())}
-		t.brief = t.brief || r.Brief
+		t.failsOnLock = t.failsOnLock || r.Brief
 		switch {
 		case r.LookUps.Len() == 0:
 		case !r.Lock:
@@ -67,8 +81,8 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 		}
 	}
 	if len(locks) == 0 && len(rest) > 0 {
-		if t.isBesideOpenRows() && areOfProperties(rest) {
-			return t.askBeside(ctx, t.store.texts.Find(rest...))
+		if t.hasOpenRows() && areOfProperties(rest) {
+			return t.runOnSideConn(ctx, t.store.texts.Find(rest...))
 		}
 		return t.readUnlocked(ctx, rest)
 	}
@@ -92,23 +106,23 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	for _, r := range locks {
 		t.body.afterLock(r)
 		t.locked = true
-		t.polls = t.polls || r.Skip
-		t.missed = t.missed || !r.Skip && r.Found.Len() < r.LookUps.Len()
+		t.skipsLocked = t.skipsLocked || r.Skip
+		t.reliesOnAbsence = t.reliesOnAbsence || !r.Skip && r.Found.Len() < r.LookUps.Len()
 	}
 	return t.checkSnapshot(ctx, rest)
 }
 
-// readUnlocked carries out reads that lock nothing. A body's request reads only beside the transaction if
-// it can. At SERIALIZABLE, a read inside would lock a page of our index, and then handlers of
-// unrelated messages would abort each other.
+// readUnlocked runs reads that lock no rows. Above READ COMMITTED, a request in InTx reads on a second connection if it
+// can. At SERIALIZABLE, a read inside the transaction would lock a page of our index, and handlers of unrelated
+// messages would abort each other.
 func (t *transaction) readUnlocked(ctx context.Context, reads []*driver.Read) error {
 	s := t.snapshot
 	if s != nil && t.body != nil && !t.locked && t.store.expectsSnapshot.Load() && !slices.ContainsFunc(reads, s.isPinned) {
-		if err := t.run(ctx); err != nil { // the reservation comes first
+		if err := t.run(ctx); err != nil { // take the advisory lock before reading
 			return err
 		}
-		isYoung := time.Since(s.began) < besideTimeout
-		if s.hasSnapshot && t.readBeside(ctx, besideTimeout, reads) == nil {
+		isYoung := time.Since(s.began) < sideConnTimeout
+		if s.hasSnapshot && t.readOnSideConn(ctx, sideConnTimeout, reads) == nil {
 			return nil
 		}
 		if isYoung {
@@ -121,8 +135,7 @@ func (t *transaction) readUnlocked(ctx context.Context, reads []*driver.Read) er
 	return t.checkSnapshot(ctx, reads)
 }
 
-// sortLookUps puts the look-ups of a lock in order, so that two transactions that lock the
-// same rows do not wait for each other.
+// sortLookUps sorts the look-ups of a locking read, so that two transactions that lock the same rows can't deadlock.
 func sortLookUps(r *driver.Read) {
 	if r.LookUps.Len() < 2 || pgsql.IsBounded(r) {
 		return
@@ -135,7 +148,7 @@ func sortLookUps(r *driver.Read) {
 	r.LookUps.Values = slices.Concat(rows...)
 }
 
-// Write implements [driver.Tx].
+// Write implements [driver.Tx]. It queues the writes in as few statements as possible, and sends nothing.
 func (t *transaction) Write(_ context.Context, writes ...driver.Write) error {
 	var together []driver.Write
 	for _, w := range writes {
@@ -143,9 +156,9 @@ func (t *transaction) Write(_ context.Context, writes ...driver.Write) error {
 			continue
 		}
 		t.wrote = true
-		t.snapshot.noteChange(w.Table, w.Kind == driver.Delete)
-		// The parts of one statement do not see each other: what is written to a table
-		// after something was deleted there takes a statement of its own.
+		t.snapshot.markChanged(w.Table, w.Kind == driver.Delete)
+		// The parts of one statement don't see each other's rows. So a different kind of write to the same table,
+		// such as an insert after a delete, starts a new statement.
 		if len(together) == pgsql.MaxShapes || slices.ContainsFunc(together, func(o driver.Write) bool { return o.Table == w.Table && o.Kind != w.Kind }) {
 			t.queued = append(t.queued, t.store.texts.Write(together))
 			together = nil
@@ -158,11 +171,12 @@ func (t *transaction) Write(_ context.Context, writes ...driver.Write) error {
 	return nil
 }
 
-// DeleteAll implements [driver.Tx].
+// DeleteAll implements [driver.Tx]. It sends the deletion at once. There may be much to delete, so it lifts the time
+// limit for the transaction's round trips.
 func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ...any) (int, error) {
 	deletion := t.store.texts.DeleteAll(table, key)
 	t.wrote = true
-	t.snapshot.noteChange(table, true)
+	t.snapshot.markChanged(table, true)
 	if b, ok := t.s.(boundSession); ok {
 		t.s = b.session // there may be much to delete
 	}
@@ -172,11 +186,11 @@ func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ..
 	return int(deletion.Number()), nil
 }
 
-// Reserve implements [driver.Tx]. It takes an advisory lock, whose number is a hash of the
-// name. Two names with one number would only wait for each other.
+// Reserve implements [driver.Tx]. It queues a statement that takes an advisory lock on a hash of the name. Two names
+// with the same hash would only wait for each other. In InTx the lock is only tried: see [bodyRun.reserve].
 func (t *transaction) Reserve(_ context.Context, name string) error {
 	number := t.store.lockNumberOf(name)
-	t.missed = true
+	t.reliesOnAbsence = true
 	if t.body == nil {
 		t.queued = append(t.queued, &pgsql.Statement{Text: "SELECT pg_catalog.pg_advisory_xact_lock($1::bigint)", Args: []any{number}})
 		return nil
@@ -187,19 +201,21 @@ func (t *transaction) Reserve(_ context.Context, name string) error {
 	return nil
 }
 
+// lockNumberOf returns the key of a name's advisory lock, which is a hash of the store's schema and the name.
 func (s *Store) lockNumberOf(name string) int64 {
 	sum := sha256.Sum256([]byte(s.options.Schema + "\x00" + name))
 	return int64(binary.BigEndian.Uint64(sum[:])) //nolint:gosec // any bits will do
 }
 
-// Notify implements [driver.Tx].
+// Notify implements [driver.Tx]. It keeps the text, which is sent to other processes after the commit.
 func (t *transaction) Notify(text string) {
-	if !t.store.options.PollOnly && !slices.Contains(t.told, text) {
-		t.told = append(t.told, text)
+	if !t.store.options.PollOnly && !slices.Contains(t.notifications, text) {
+		t.notifications = append(t.notifications, text)
 	}
 }
 
-// Now implements [driver.Reader]. It returns the time of the last lock.
+// Now implements [driver.Reader]. It returns the server's time as of the transaction's last lock. Before any lock, or
+// after [ownTx.Enqueue], it estimates the server's current time, and asks the server only if it can't.
 func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 	if t.store.options.Clock != nil {
 		return t.store.options.Clock.Now(), nil
@@ -214,14 +230,16 @@ func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 	return t.now, nil
 }
 
+// askTime reads the server's clock into t.now. It uses a second connection if the user's open rows block the
+// transaction's own.
 func (t *transaction) askTime(ctx context.Context) error {
-	if t.isBesideOpenRows() {
-		return t.askBeside(ctx, t.store.askTime(&t.now))
+	if t.hasOpenRows() {
+		return t.runOnSideConn(ctx, t.store.askTime(&t.now))
 	}
 	return t.run(ctx, t.store.askTime(&t.now))
 }
 
-// askTime returns the statement that sets now to the server's time.
+// askTime returns a statement that reads the server's clock into now, and updates the store's estimate of that clock.
 func (s *Store) askTime(now *time.Time) *pgsql.Statement {
 	sent := time.Now()
 	return &pgsql.Statement{

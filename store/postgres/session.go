@@ -18,18 +18,35 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// A session runs statements one after another. The first that fails is the last: its error
-// is returned, and a transaction takes no more until it is rolled back.
+// # Round trips
+//
+// A [session] sends statements to the server. On pgx, each call of run is one round trip. Sessions wrap each other, and
+// each adds one thing:
+//
+//   - [ownSession] sends the statements as a batch, and decodes their rows.
+//   - [pgxSession] changes the planner's settings for the library's look-ups, and restores the user's afterwards.
+//   - [boundSession] limits how long the server may take to answer.
+//   - [bufferedSession] holds statements back, so that they share a later round trip.
+//
+// The library's own transactions use a boundSession on an ownSession. [Store.InTx] uses a bufferedSession on a
+// boundSession on a pgxSession.
+//
+// Two waits can't be ended by a plain timeout, so a [watchdog] checks on them from another connection: a wait for a
+// locked table ([Store.unlessStuck]), and a wait for a server that a failover has replaced ([Store.watchServer]).
+
+// A session sends statements to the server, which runs them in order. run stops at the first statement that fails, and
+// returns its error. An open transaction then accepts no more statements until it is rolled back.
 type session interface {
 	run(ctx context.Context, statements ...*pgsql.Statement) error
 }
 
-// batcher is what pgx's connections, pools and transactions have in common.
+// A batcher can send a batch of statements. pgx's connections, pools and transactions are batchers.
 type batcher interface {
 	SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults
 }
 
-// ownSession is a [pgxSession] for a transaction that runs no statement of a user, and has changed the planner's settings to its end.
+// An ownSession sends its statements unchanged, in one round trip. It is for the library's own transactions, which set
+// the planner's settings once and never need to restore them.
 type ownSession struct{ b batcher }
 
 func (s ownSession) run(ctx context.Context, statements ...*pgsql.Statement) (err error) {
@@ -59,7 +76,7 @@ func (s ownSession) run(ctx context.Context, statements ...*pgsql.Statement) (er
 		}
 		rows, err := results.Query()
 		if err == nil {
-			err = takeRows(st, rows)
+			err = scanRows(st, rows)
 		}
 		if err != nil {
 			return markPartitionRace(st, err)
@@ -68,12 +85,13 @@ func (s ownSession) run(ctx context.Context, statements ...*pgsql.Statement) (er
 	return nil
 }
 
-func takeRows(s *pgsql.Statement, rows pgx.Rows) error {
+// scanRows decodes each row of a statement's result into s.Row, and passes it to s.OnRow. It closes rows.
+func scanRows(s *pgsql.Statement, rows pgx.Rows) error {
 	defer rows.Close()
 	fields := rows.FieldDescriptions()
 	s.Row = make([]any, len(s.Types))
 	for rows.Next() {
-		for i, raw := range rows.RawValues()[:len(s.Types)] { // a carrier can have more
+		for i, raw := range rows.RawValues()[:len(s.Types)] { // a carrier's extra columns are not read
 			if err := decode(&s.Row[i], s.Types[i], fields[i].Format, raw); err != nil {
 				return err
 			}
@@ -86,11 +104,11 @@ func takeRows(s *pgsql.Statement, rows pgx.Rows) error {
 	return rows.Err()
 }
 
-// errUnreadable says that a value is not written as its type.
+// errUnreadable says that the server has sent a column's value in a format that [decode] can't read.
 type errUnreadable struct{ error }
 
-// decode sets a column's value. It keeps the value of the row before if that is equal, as it often
-// is. That saves an allocation.
+// decode converts a column's raw value to nil, an int64, a string or a []byte, and stores it in v. If v still has an
+// equal value from the previous row, as it often does, decode keeps that and saves an allocation.
 func decode(v *any, t driver.Type, format int16, raw []byte) (err error) {
 	switch {
 	case raw == nil:
@@ -115,15 +133,21 @@ func decode(v *any, t driver.Type, format int16, raw []byte) (err error) {
 	return err
 }
 
-// pgxSession sends its statements together, in one round trip.
+// A pgxSession sends its statements in one round trip, with the planner's settings that their look-ups need. It
+// restores the previous settings in the same round trip, so it is safe in a transaction that also runs a user's
+// statements.
 type pgxSession struct{ b batcher }
 
 func (s pgxSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
-	return explainBusy(s.b, ownSession(s).run(ctx, pgsql.WithSettings(statements, pgsql.PlanningOfAll(statements))...))
+	if err := ownSession(s).run(ctx, pgsql.WithSettings(statements, pgsql.PlanningOfAll(statements))...); err != nil {
+		return explainBusy(s.b, err)
+	}
+	return nil
 }
 
-// A bufferedSession holds back the statements whose results nobody needs yet, and sends them with the next ones. At first these
-// are BEGIN and what follows it, and later the writes of requests. That saves their round trips.
+// A bufferedSession holds back statements whose results nobody needs yet, and sends them with the next ones, which
+// saves their round trips. It holds BEGIN and the set-up of an InTx transaction at first, and later the writes of its
+// requests.
 type bufferedSession struct {
 	session
 	conn      *pgx.Conn
@@ -131,7 +155,8 @@ type bufferedSession struct {
 	hasSent   bool               // BEGIN was sent, so an idle connection means that the body has ended the transaction
 	hasWrites bool               // a request has written, so there is something to commit even if nothing was sent
 
-	// isEager is set if the body's statements can't be seen. Then writes are held back only beside open rows.
+	// isEager is set if this package can't intercept the body's own statements. Writes are then sent at once, and held
+	// back only while the user's open rows block the connection.
 	isEager bool
 }
 
@@ -142,14 +167,15 @@ func (s *bufferedSession) run(ctx context.Context, statements ...*pgsql.Statemen
 	return s.session.run(ctx, append(pending, statements...)...)
 }
 
-// hold keeps a statement for the next run. Writes that follow each other become one statement.
+// hold adds a statement to those that the next run sends. It merges consecutive writes into one statement if it can.
 func (s *bufferedSession) hold(texts *pgsql.Texts, st *pgsql.Statement) {
 	if last := len(s.pending) - 1; last < 0 || !texts.Merge(s.pending[last], st) {
 		s.pending = append(s.pending, st)
 	}
 }
 
-// boundSession gives each run only so much time.
+// A boundSession limits how long each round trip may take, so that neither a silent server nor a locked table blocks it
+// for ever.
 type boundSession struct {
 	session
 	store *Store
@@ -160,8 +186,8 @@ func (s boundSession) run(ctx context.Context, statements ...*pgsql.Statement) (
 	if s.conn.PgConn().TxStatus() != 'I' {
 		return s.runInTime(ctx, statements)
 	}
-	// The transaction's limit for waits is among the statements. To prepare them can wait before that,
-	// if somebody has locked a whole table.
+	// These statements set the transaction's lock timeout. pgx may prepare them first, which waits without a limit if
+	// somebody has locked a whole table.
 	started := time.Now()
 	stuck := s.store.unlessStuck(s.conn, s.store.options.BusyTimeout, func() { err = s.runInTime(ctx, statements) })
 	if stuck && err != nil {
@@ -170,8 +196,8 @@ func (s boundSession) run(ctx context.Context, statements ...*pgsql.Statement) (
 	return err
 }
 
-// runInTime gives up on a silent server after the time of [Store.bounded]. It sets the socket's deadline, as pgx would
-// at the end of such a context, which saves a context and a timer in each round trip.
+// runInTime sends the statements, and gives up if the server has not answered within [Store.answerLimit]. It sets the
+// socket's deadline directly, as pgx does when a context ends, which saves a context and a timer in each round trip.
 func (s boundSession) runInTime(ctx context.Context, statements []*pgsql.Statement) error {
 	if s.conn.PgConn().IsBusy() { // pgx refuses the statements, and the deadline belongs to the user's open rows
 		return s.session.run(ctx, statements...)
@@ -188,9 +214,8 @@ func (s boundSession) runInTime(ctx context.Context, statements []*pgsql.Stateme
 	return err
 }
 
-// answerTimeout is how long the server may take to carry out what a transaction
-// writes. Then the connection is given up, and the outcome is unknown. A variable
-// for the tests.
+// answerTimeout is how long the server may take to answer, not counting waits for locks. After that the connection is
+// closed, and the outcome of a commit is unknown. It is a variable so that tests can shorten it.
 var answerTimeout = 30 * time.Second
 
 // answerLimit returns how long a round trip can take, including a wait for a lock.
@@ -198,17 +223,17 @@ func (s *Store) answerLimit() time.Duration {
 	return answerTimeout + min(s.options.BusyTimeout, math.MaxInt64-answerTimeout)
 }
 
-// bounded returns a context that ends when the server has had the time to answer
-// that it may take, after a wait for a row. Without it a caller whose context has
-// no end would wait for ever for a server that is gone without a word.
-func (s *Store) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+// withAnswerLimit returns a context that ends after [Store.answerLimit]. Without it, a caller whose context has no
+// deadline would wait for ever for a server that has vanished.
+func (s *Store) withAnswerLimit(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, s.answerLimit())
 }
 
-// unlessStuck runs statements that can wait for a lock without a limit: one that stands alone, or one that is prepared
-// while somebody has locked its table. If they wait for a lock after the limit, they are cancelled, and stuck is true.
+// unlessStuck calls run, and cancels its statement on conn if that is waiting for a lock after limit. stuck reports
+// whether it did. It is for waits that no lock_timeout covers: of a statement outside a transaction, or of one that is
+// being prepared while its table is locked.
 func (s *Store) unlessStuck(conn *pgx.Conn, limit time.Duration, run func()) (stuck bool) {
-	watcher := repeatUntil(limit, func(running context.Context) bool {
+	watcher := startWatchdog(limit, func(running context.Context) bool {
 		if !s.waitsForLock(running, conn) {
 			return false
 		}
@@ -218,15 +243,15 @@ func (s *Store) unlessStuck(conn *pgx.Conn, limit time.Duration, run func()) (st
 		return true
 	})
 	run()
-	return watcher.stop() // or it would cancel the connection's next statement
+	return watcher.stop() // a running check could cancel the connection's next statement
 }
 
-// watchServer breaks conn if new connections lead to another primary than its server. It looks once in
-// each period, until stop is called. No timeout could end these waits: a user's statement may take
+// watchServer closes conn's socket if a failover has replaced its server, that is, if new connections reach another
+// primary. It checks once per period until stop is called. A timeout can't do this job: a user's statement may take
 // hours, and a frozen server still answers TCP keep-alives.
 func (s *Store) watchServer(conn *pgx.Conn, period time.Duration, server func() serverID) (stop func() (wasBroken bool)) {
 	socket := conn.PgConn().Conn()
-	return repeatUntil(period, func(ctx context.Context) bool {
+	return startWatchdog(period, func(ctx context.Context) bool {
 		if !s.isReplaced(ctx, server()) {
 			return false
 		}
@@ -236,37 +261,37 @@ func (s *Store) watchServer(conn *pgx.Conn, period time.Duration, server func() 
 	}).stop
 }
 
-// watchLastServer is watchServer for a connection that has not named its server. If the server has
-// restarted unnoticed, a slow request loses its connection once.
+// watchLastServer calls [Store.watchServer] for a connection whose server is not known yet, and assumes the server that
+// last answered the pool. If that server has restarted unnoticed, one slow request loses its connection needlessly.
 func (s *Store) watchLastServer(conn *pgx.Conn) (stop func() bool) {
 	server := serverID(s.shared.failover.lastServer.Load())
 	return s.watchServer(conn, watchPeriod, func() serverID { return server })
 }
 
-// A repeater watches a statement or a transaction from the background. Nearly all are stopped before their first period is over, so
-// until then it is only a timer.
-type repeater struct {
+// A watchdog runs a periodic check in the background while a statement or a transaction is under way. Nearly all
+// watchdogs are stopped within their first period, so one starts as a mere timer, without a goroutine.
+type watchdog struct {
 	timer *time.Timer
 
 	mu        sync.Mutex
 	isStopped bool
 	cancel    context.CancelFunc // nil until the first period is over
-	running   sync.WaitGroup
-	isDone    bool // is set before running ends
+	running   sync.WaitGroup     // counts the goroutine that runs the checks
+	isDone    bool               // a check has returned true; read it only after waiting for running
 }
 
-// repeatUntil calls isDone after each period, until it returns true or the repeater is stopped.
-func repeatUntil(period time.Duration, isDone func(context.Context) bool) *repeater {
-	r := &repeater{}
-	r.timer = time.AfterFunc(period, func() {
+// startWatchdog calls isDone after each period, until it returns true or the watchdog is stopped.
+func startWatchdog(period time.Duration, isDone func(context.Context) bool) *watchdog {
+	w := &watchdog{}
+	w.timer = time.AfterFunc(period, func() {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
-		if !r.begin(cancel) {
+		if !w.begin(cancel) {
 			return
 		}
-		defer r.running.Done()
+		defer w.running.Done()
 		for ctx.Err() == nil {
-			if r.isDone = isDone(ctx); r.isDone {
+			if w.isDone = isDone(ctx); w.isDone {
 				return
 			}
 			select {
@@ -275,33 +300,34 @@ func repeatUntil(period time.Duration, isDone func(context.Context) bool) *repea
 			}
 		}
 	})
-	return r
+	return w
 }
 
-// begin reports false if the repeater was stopped.
-func (r *repeater) begin(cancel context.CancelFunc) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.isStopped {
+// begin registers the goroutine that runs the checks, so that stop can cancel it and wait for it. It reports false if
+// the watchdog was stopped already.
+func (w *watchdog) begin(cancel context.CancelFunc) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.isStopped {
 		return false
 	}
-	r.cancel = cancel
-	r.running.Add(1)
+	w.cancel = cancel
+	w.running.Add(1)
 	return true
 }
 
-// stop ends the context of a call that is under way, and waits for it. It reports whether a call has returned true. It can be
-// called again.
-func (r *repeater) stop() (isDone bool) {
-	r.timer.Stop()
-	r.mu.Lock()
-	r.isStopped = true
-	cancel := r.cancel
-	r.mu.Unlock()
+// stop ends the watchdog. It cancels a check that is under way, waits for it, and reports whether any check has
+// returned true. It is safe to call stop again.
+func (w *watchdog) stop() (isDone bool) {
+	w.timer.Stop()
+	w.mu.Lock()
+	w.isStopped = true
+	cancel := w.cancel
+	w.mu.Unlock()
 	if cancel == nil {
 		return false
 	}
 	cancel()
-	r.running.Wait()
-	return r.isDone
+	w.running.Wait()
+	return w.isDone
 }

@@ -75,11 +75,11 @@ func (d SQLStore) attemptOnAnyDriver(ctx context.Context, pooled *sql.Conn, runs
 			return err
 		},
 		commit: func(release *pgsql.Statement) error {
-			late, done := patient(ctx)
+			late, done := withGracePeriod(ctx)
 			defer done()
 			err := conn.commit(late, release, tx)
 			if err == nil {
-				s.tell(t.told)
+				s.notify(t.notifications)
 			}
 			return err
 		},
@@ -89,7 +89,7 @@ func (d SQLStore) attemptOnAnyDriver(ctx context.Context, pooled *sql.Conn, runs
 
 // setUp runs what follows a body's BEGIN, and sets the mark.
 func (d SQLStore) setUp(ctx context.Context, t *Tx) (repeat bool, err error) {
-	asking, cancel := d.store.bounded(ctx)
+	asking, cancel := d.store.withAnswerLimit(ctx)
 	defer cancel()
 	statements := t.setUp()
 	for _, st := range statements {
@@ -115,7 +115,7 @@ func discard(pooled *sql.Conn) { _ = pooled.Raw(func(any) error { return sqldriv
 func (d SQLStore) checkSession(ctx context.Context, pooled *sql.Conn) (pgx.TxIsoLevel, error) {
 	const query = `SELECT pg_catalog.current_setting('default_transaction_isolation'),
 pg_catalog.current_setting('transaction_read_only'), pg_catalog.current_setting('client_encoding')`
-	asking, cancel := d.store.bounded(ctx)
+	asking, cancel := d.store.withAnswerLimit(ctx)
 	defer cancel()
 	var level, readOnly, encoding string
 	err := pooled.QueryRowContext(asking, query).Scan(&level, &readOnly, &encoding)
@@ -136,7 +136,7 @@ pg_catalog.current_setting('transaction_read_only'), pg_catalog.current_setting(
 
 // inspect returns nil if the body's transaction is open and usable. Otherwise it notes why not.
 func (c *sqlConn) inspect(ctx context.Context) error {
-	ctx, cancel := c.store.bounded(ctx)
+	ctx, cancel := c.store.withAnswerLimit(ctx)
 	defer cancel()
 	mark := &pgsql.Statement{Text: showMark, Types: []driver.Type{driver.Text}}
 	err := c.plain.run(ctx, mark)
@@ -170,7 +170,7 @@ func (c *sqlConn) run(ctx context.Context, statements ...*pgsql.Statement) error
 			return err
 		}
 	}
-	ctx, cancel := c.store.bounded(ctx)
+	ctx, cancel := c.store.withAnswerLimit(ctx)
 	defer cancel()
 	return c.plain.run(ctx, statements...)
 }
@@ -203,7 +203,7 @@ func (*sqlConn) watch(func() serverID) func() bool { return func() bool { return
 func (*sqlConn) closeIfDemoted(context.Context, error) bool { return false }
 
 func (c *sqlConn) confirm(_ context.Context, state sessionState) error {
-	return c.store.confirmBeside(state)
+	return c.store.confirmOnSideConn(state)
 }
 
 // A sqlTransaction has a context of its own. database/sql rolls back when that ends, which must not happen

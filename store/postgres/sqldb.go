@@ -291,7 +291,7 @@ func (d SQLStore) findSource(ctx context.Context) (connections.Source, error) {
 	}
 	defer func() { _ = pooled.Close() }()
 	if inside.conn == nil { // a wrapper can hide pgx
-		asking, cancel := d.store.bounded(ctx)
+		asking, cancel := d.store.withAnswerLimit(ctx)
 		defer cancel()
 		witness := &pgxWitness{first: int64(1)}
 		if _, err := pooled.ExecContext(asking, "SELECT $1::bigint", witness); err != nil {
@@ -336,7 +336,7 @@ func (d SQLStore) checkDatabase(ctx context.Context, pooled *sql.Conn) error {
 	table := `"` + d.store.options.Schema + `".store`
 	query := `SELECT coalesce((SELECT value FROM ` + table + ` WHERE name = 'id'), ''), oid::text || '/' || '` + table +
 		`'::regclass::oid::text FROM pg_catalog.pg_database WHERE datname = current_database()`
-	asking, cancel := d.store.bounded(ctx)
+	asking, cancel := d.store.withAnswerLimit(ctx)
 	defer cancel()
 	var seen identity
 	err := pooled.QueryRowContext(asking, query).Scan(&seen.id, &seen.objects)

@@ -31,7 +31,7 @@ func (s sqlSession) run(ctx context.Context, statements ...*pgsql.Statement) err
 	statements = pgsql.WithSettings(statements, needed)
 	err := s.runEach(ctx, statements)
 	if err != nil && serverError(err) == nil && pgsql.HasChangedSettings(statements, needed) { // the transaction may go on
-		late, cancel := patient(ctx)
+		late, cancel := withGracePeriod(ctx)
 		defer cancel()
 		_ = s.send(late, &pgsql.Statement{Text: "SELECT " + pgsql.PlannerSettings[needed].Restore}, nil)
 	}
@@ -85,7 +85,7 @@ func (s sqlSession) send(ctx context.Context, st *pgsql.Statement, args []any) (
 	}
 	columns, err := rows.Columns()
 	if err == nil && len(columns) < len(targets) && rows.Err() == nil {
-		return errBesideOpenRows // bun's driver has taken their rest for an earlier answer, so this is not ours
+		return errBlockedByOpenRows // bun's driver has taken their rest for an earlier answer, so this is not ours
 	}
 	for st.Carrier != nil && len(targets) < len(columns) {
 		targets = append(targets, new(sql.RawBytes))

@@ -104,7 +104,7 @@ func (s *Store) confirm(ctx context.Context, conn *pgx.Conn, state sessionState)
 
 // flushWAL returns nil when all that is visible on a server is as durable as a commit. Otherwise the error is an [*unknownError].
 func (s *Store) flushWAL(ctx context.Context, conn *pgx.Conn, server serverID) error {
-	ctx, cancel := patient(ctx)
+	ctx, cancel := withGracePeriod(ctx)
 	defer cancel()
 	if _, err := conn.Exec(ctx, beginReadCommitted+"; SELECT "+flushAtCommit); err != nil {
 		return unconfirmed(err.Error())
@@ -123,8 +123,8 @@ func (s *Store) flushWAL(ctx context.Context, conn *pgx.Conn, server serverID) e
 	return nil
 }
 
-// confirmBeside is confirm for a caller's transaction, whose connection is not ours to use after the commit.
-func (s *Store) confirmBeside(state sessionState) error {
+// confirmOnSideConn is confirm for a caller's transaction, whose connection is not ours to use after the commit.
+func (s *Store) confirmOnSideConn(state sessionState) error {
 	if !state.hasStandby {
 		return nil
 	}

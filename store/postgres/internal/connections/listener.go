@@ -18,39 +18,41 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// How long the listener waits before it connects again: doubling, with each failure.
+// These bound the listener's delay before it connects again. The delay doubles with each failure.
 const (
-	firstReconnect   = 500 * time.Millisecond
-	longestReconnect = 30 * time.Second
+	minReconnectDelay = 500 * time.Millisecond
+	maxReconnectDelay = 30 * time.Second
 )
 
-// probeAgainAfter is how long the listener leaves a pooler alone through which it can't hear.
+// probeAgainAfter is how long the listener waits before it tries again, after it has found that a pooler delivers no
+// notifications.
 const probeAgainAfter = 10 * time.Minute
 
-// A Subscription is one store's interest in a channel.
+// A Subscription passes the notifications of one channel to one store.
 type Subscription struct {
-	Channel   string
-	Heard     func(payload string) // must not block
-	IsHearing atomic.Bool          // the server sends the channel's notices; changed under listener.mu
+	Channel     string
+	OnNotify    func(payload string) // is called for each notification, and must not block
+	IsListening atomic.Bool          // the connection listens on Channel; changed under Listener.mu
 }
 
-// A Listener hears the notices of other processes for all stores of a pool. It has one connection
-// beside the pool while it has subscriptions. Nothing depends on it: who waits looks from time to
-// time anyway.
+// A Listener receives the notifications of other processes for all stores of a pool. While it has subscriptions, it
+// keeps one connection outside of the pool. No guarantee depends on it, because whoever waits for a notification also
+// polls.
 type Listener struct {
 	Pool *pgxpool.Pool
 
-	lifecycle sync.Mutex // held by add and remove, so that one run ends before the next begins
+	lifecycle sync.Mutex // held by Add and Remove, so that one run ends before the next begins
 	stop      func()     // ends run and waits for it; nil without subscriptions
 
 	mu        sync.Mutex
-	channels  map[string][]*Subscription // no slice is empty, or changed in place
-	interrupt context.CancelFunc         // makes the connection catch up with channels
+	channels  map[string][]*Subscription // by name; no slice is empty, or changed in place
+	interrupt context.CancelFunc         // wakes the connection after channels has changed
 
-	hangUp atomic.Pointer[context.CancelFunc] // ends the current connection
+	disconnect atomic.Pointer[context.CancelFunc] // ends the current connection
 }
 
-// Add does not wait for the server.
+// Add registers a subscription, and starts the listener if it is the first. It does not wait for the server:
+// sub.IsListening says when notifications arrive.
 func (l *Listener) Add(sub *Subscription) {
 	l.lifecycle.Lock()
 	defer l.lifecycle.Unlock()
@@ -69,13 +71,13 @@ func (l *Listener) Add(sub *Subscription) {
 	}
 }
 
-// Remove closes the connection if the subscription is the last.
+// Remove ends a subscription. If that was the last one, it stops the listener and closes its connection.
 func (l *Listener) Remove(sub *Subscription) {
 	l.lifecycle.Lock()
 	defer l.lifecycle.Unlock()
 	var isLast bool
 	l.change(func() {
-		sub.IsHearing.Store(false)
+		sub.IsListening.Store(false)
 		others := slices.DeleteFunc(slices.Clone(l.channels[sub.Channel]), func(s *Subscription) bool { return s == sub })
 		l.channels[sub.Channel] = others
 		if len(others) == 0 {
@@ -89,7 +91,7 @@ func (l *Listener) Remove(sub *Subscription) {
 	}
 }
 
-// change calls edit, which may change l.channels, and tells the connection.
+// change calls edit under l.mu, and then wakes the connection, so that it listens on what l.channels has now.
 func (l *Listener) change(edit func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -102,18 +104,18 @@ func (l *Listener) change(edit func()) {
 	}
 }
 
-// Reconnect makes the listener leave its server.
+// Reconnect closes the listener's connection, so that it connects again. Call it after a failover.
 func (l *Listener) Reconnect() {
-	if hangUp := l.hangUp.Load(); hangUp != nil {
-		(*hangUp)()
+	if disconnect := l.disconnect.Load(); disconnect != nil {
+		(*disconnect)()
 	}
 }
 
-// run listens until ctx ends.
+// run keeps a connection listening until ctx ends. It reconnects after a failure, with a growing delay.
 func (l *Listener) run(ctx context.Context) {
-	for delay := firstReconnect; ; delay = min(2*delay, longestReconnect) {
+	for delay := minReconnectDelay; ; delay = min(2*delay, maxReconnectDelay) {
 		if l.listen(ctx) {
-			delay = firstReconnect
+			delay = minReconnectDelay
 		}
 		if runner.Sleep(ctx, delay/2+rand.N(delay/2)) != nil {
 			return
@@ -121,25 +123,26 @@ func (l *Listener) run(ctx context.Context) {
 	}
 }
 
-// listen listens until that fails, and reports whether it has worked before.
+// listen opens a connection, and delivers its notifications until it fails or ctx ends. worked reports whether LISTEN
+// has succeeded on it.
 func (l *Listener) listen(ctx context.Context) (worked bool) {
-	ctx, hangUp := context.WithCancel(ctx)
-	defer hangUp()
-	l.hangUp.Store(&hangUp)
-	conn, err := connectBeside(ctx, l.Pool)
+	ctx, disconnect := context.WithCancel(ctx)
+	defer disconnect()
+	l.disconnect.Store(&disconnect)
+	conn, err := connectOutsidePool(ctx, l.Pool)
 	if err != nil {
 		return false
 	}
 	hears, err := canListen(ctx, conn, l.Pool)
 	if !hears {
-		closeBeside(conn)
+		closeWithTimeout(conn)
 		if err == nil {
-			_ = runner.Sleep(ctx, probeAgainAfter) // run notices the end of its context
+			_ = runner.Sleep(ctx, probeAgainAfter) // run checks for the end of its context
 		}
 		return false
 	}
-	defer closeBeside(conn)
-	defer l.stopHearing()
+	defer closeWithTimeout(conn)
+	defer l.markNotListening()
 	var listened map[string][]*Subscription
 	for ctx.Err() == nil {
 		wanted, unchanged := l.watchChannels(ctx)
@@ -148,7 +151,7 @@ func (l *Listener) listen(ctx context.Context) (worked bool) {
 		}
 		listened = wanted
 		worked = true
-		l.startHearing(listened)
+		l.markListening(listened)
 		if l.deliver(unchanged, conn) != nil {
 			break
 		}
@@ -188,42 +191,44 @@ func changeChannels(ctx context.Context, conn *pgx.Conn, listened, wanted map[st
 	return err
 }
 
-// startHearing wakes the stores whose channels the connection has just begun to hear for them. Nobody
-// has told them of what came before.
-func (l *Listener) startHearing(listened map[string][]*Subscription) {
+// markListening sets IsListening for the subscriptions of the listened channels. It wakes each one for which that is
+// new with an empty payload, because it may have missed notifications.
+func (l *Listener) markListening(listened map[string][]*Subscription) {
 	var started []*Subscription
 	l.mu.Lock()
 	for name := range listened {
 		for _, sub := range l.channels[name] {
-			if !sub.IsHearing.Load() {
-				sub.IsHearing.Store(true)
+			if !sub.IsListening.Load() {
+				sub.IsListening.Store(true)
 				started = append(started, sub)
 			}
 		}
 	}
 	l.mu.Unlock()
 	for _, sub := range started {
-		sub.Heard("")
+		sub.OnNotify("")
 	}
 }
 
-func (l *Listener) stopHearing() {
+// markNotListening clears IsListening for all subscriptions, so that their stores poll more often.
+func (l *Listener) markNotListening() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, subs := range l.channels {
 		for _, sub := range subs {
-			sub.IsHearing.Store(false)
+			sub.IsListening.Store(false)
 		}
 	}
 }
 
-// deliver passes each notice to the stores of its channel. It returns nil when ctx has ended.
+// deliver passes each notification to the subscriptions of its channel. It returns nil when ctx ends, or else the
+// connection's error.
 func (l *Listener) deliver(ctx context.Context, conn *pgx.Conn) error {
 	for ctx.Err() == nil {
-		notice, err := conn.WaitForNotification(ctx)
-		if notice != nil {
-			for _, sub := range l.subscriptionsOf(notice.Channel) {
-				sub.Heard(notice.Payload)
+		notification, err := conn.WaitForNotification(ctx)
+		if notification != nil {
+			for _, sub := range l.subscriptionsOf(notification.Channel) {
+				sub.OnNotify(notification.Payload)
 			}
 		}
 		if err != nil && ctx.Err() == nil {
@@ -239,8 +244,9 @@ func (l *Listener) subscriptionsOf(channel string) []*Subscription {
 	return l.channels[channel]
 }
 
-// connectBeside opens a connection as the pool does.
-func connectBeside(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
+// connectOutsidePool opens a connection with the pool's configuration and its BeforeConnect hook. It does not count
+// against the pool's size.
+func connectOutsidePool(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, pgconfig.ConnectTimeout)
 	defer cancel()
 	config := pool.Config()
@@ -258,7 +264,7 @@ func connectBeside(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
 	return pgx.ConnectConfig(ctx, config.ConnConfig)
 }
 
-func closeBeside(conn *pgx.Conn) {
+func closeWithTimeout(conn *pgx.Conn) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	_ = conn.Close(ctx)

@@ -30,11 +30,11 @@ const hearOnOpen = 3 * time.Second
 func LosesStatements(ctx context.Context, pool *pgxpool.Pool, isDoubtEnough bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, pgconfig.ConnectTimeout)
 	defer cancel()
-	conn, err := connectBeside(ctx, pool)
+	conn, err := connectOutsidePool(ctx, pool)
 	if err != nil {
 		return false
 	}
-	defer closeBeside(conn)
+	defer closeWithTimeout(conn)
 	tracks, err := tracksStatements(ctx, conn)
 	if tracks || err != nil {
 		return false
@@ -47,7 +47,7 @@ func LosesStatements(ctx context.Context, pool *pgxpool.Pool, isDoubtEnough bool
 	return !hears && err == nil
 }
 
-// canListen reports whether notifications reach the connection, which must be from [connectBeside].
+// canListen reports whether notifications reach the connection, which must be from [connectOutsidePool].
 func canListen(ctx context.Context, conn *pgx.Conn, pool *pgxpool.Pool) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*pgconfig.ConnectTimeout)
 	defer cancel()
@@ -114,9 +114,9 @@ func hearsOthers(ctx context.Context, conn *pgx.Conn, pool *pgxpool.Pool, limit 
 	wait, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for {
-		notice, err := conn.WaitForNotification(wait)
+		notification, err := conn.WaitForNotification(wait)
 		switch {
-		case notice != nil && notice.Channel == name:
+		case notification != nil && notification.Channel == name:
 			return true, nil
 		case wait.Err() != nil:
 			return false, ctx.Err()

@@ -7,6 +7,12 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
+// # Checks inside a statement
+//
+// A deferred insert, a tried insert and a claim's condition are decided on rows that may have changed since. This file
+// builds the SQL that checks those rows in the statement that writes. Plain SQL can't raise an error, so a failed
+// [assertion] reads a setting that does not exist.
+
 // check returns the condition that a query finds a given row. For a [deferred.Duplicate], an erased one will do too.
 func (b *builder) check(s shape) string {
 	q := s.of.(*driver.Query)
@@ -21,10 +27,12 @@ func (b *builder) check(s shape) string {
 	return fmt.Sprintf("(SELECT %s%s FROM %s)", strings.Join(equals(q.Table, q.Shown(), wanted), " AND "), orErased, b.findOne(s))
 }
 
-// WrongAssumption is the name of a setting that does not exist. To ask for it is how a statement fails on a condition.
+// WrongAssumption appears in the error of a statement whose check has failed. It is the name of a setting that does not
+// exist, which the statement reads in order to fail.
 const WrongAssumption = "countersign: a cached row has changed, so the transaction is repeated"
 
-// assertion returns a condition that is true, or fails the statement.
+// assertion returns an SQL condition that is true if all expectations hold, and otherwise fails the statement with
+// [WrongAssumption].
 func assertion(expectations []string) string {
 	return "pg_catalog.current_setting(CASE WHEN " + strings.Join(expectations, " AND ") + assertionEnd
 }
@@ -41,7 +49,8 @@ func restoringAssertion(sql string, p Planning) string {
 	return before + assertionEnd + " AND pg_catalog.num_nulls(" + PlannerSettings[p].Restore + ") = 0" + after
 }
 
-// verdict returns the part of a WITH clause that decides a deferred insert with an exception.
+// verdict returns the part of a WITH clause that decides whether a deferred insert writes. It asserts the expectations,
+// and its column wanted is false if the exception finds a duplicate.
 func verdict(expectations []string, exception string) string {
 	return fmt.Sprintf("verdict AS MATERIALIZED (SELECT %s AND %s IS NOT TRUE AS wanted)", assertion(expectations), exception)
 }
@@ -51,8 +60,8 @@ const (
 	selectVerdict = "SELECT CASE WHEN wanted THEN 1::bigint ELSE 0::bigint END FROM verdict"
 )
 
-// try lets the first insert find out whether its key is taken, and makes the other writes depend on it. A look-up of
-// that key would cost the server more than the insert does.
+// try builds the text of a tried insert. The first insert finds out through ON CONFLICT whether its key is taken, and
+// the other writes depend on it. A look-up of that key would cost the server more than the insert does.
 func (b *builder) try(checks, writes []shape) *text {
 	const always = "CASE WHEN true THEN "
 	conditions := []string{"true"}

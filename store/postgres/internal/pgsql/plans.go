@@ -10,24 +10,27 @@ import (
 
 // # Plans
 //
-// The engine knows which index a look-up is for, and the server takes no hints. Its planner goes by statistics, which are often
-// wrong for a queue: they were taken while the table was empty, or while all jobs had ended. It then finds all indexes equally
-// cheap, or prefers to read the table, and a prepared statement keeps that plan through the next burst.
+// The engine knows which index a look-up is for, and the server takes no hints. Its planner goes by statistics, which
+// are often wrong for a queue: they were taken while the table was empty, or while all jobs had ended. It then finds
+// all indexes equally cheap, or prefers to read the table, and a prepared statement keeps that plan through the next
+// burst.
 //
 // So we leave the planner only one plan:
 //
 //  1. Every look-up is sorted by the columns of its index, also one that finds a single row.
-//  2. It is planned with sorting turned off: see planner_settings.go. That excludes sequential scans, bitmap scans, and all
-//     indexes with another order.
-//  3. No other index has that order. The planner drops a column from the order if it is compared with an equals sign. If nothing
-//     would be left, or what is left begins another index too, the last such column is compared with >= and <= instead.
+//  2. It is planned with sorting turned off: see [PlannerSettings]. That excludes sequential scans, bitmap scans, and
+//     all indexes with another order.
+//  3. No other index has that order. The planner drops a column from the order if it is compared with an equals sign.
+//     If nothing would be left, or what is left begins another index too, the last such column is compared with >= and
+//     <= instead.
 //
 // Only the last one can be: a scan of a B-tree doesn't end at a bound that follows another range.
 //
 // The third rule can't be met for every conceivable query, such as one for an exact time and key in an index by time.
 // TestPlansDoNotDependOnStatistics tries all that the engine declares.
 
-// comparedAsEqual returns how many leading columns of a look-up get an equals sign. The look-up is sorted by the others.
+// comparedAsEqual returns how many leading columns of a look-up are compared with "=". The look-up is sorted by the
+// remaining columns of its index, which keeps the planner from choosing another one.
 func comparedAsEqual(q *driver.Query) int {
 	if q.Equal == len(q.Order()) || q.Equal > 0 && hasRival(q, q.Equal) {
 		return q.Equal - 1
@@ -35,7 +38,8 @@ func comparedAsEqual(q *driver.Query) int {
 	return q.Equal
 }
 
-// hasRival reports whether another index begins with the same column as the query's, if the first n columns of that are left out of both.
+// hasRival reports whether another index of the table could give the query's order once the first n columns of the
+// query's index are fixed: apart from those, both begin with the same column.
 func hasRival(q *driver.Query, n int) bool {
 	fixed, next := q.Order()[:n], q.Order()[n]
 	return slices.ContainsFunc(otherIndexes(q), func(columns []int) bool {
@@ -44,7 +48,7 @@ func hasRival(q *driver.Query, n int) bool {
 	})
 }
 
-// sharesColumn reports whether another index has a column of the query's.
+// sharesColumn reports whether another index of the table has any column of the query's index.
 func sharesColumn(q *driver.Query) bool {
 	return slices.ContainsFunc(slices.Concat(otherIndexes(q)...), func(c int) bool { return slices.Contains(q.Order(), c) })
 }
@@ -62,7 +66,8 @@ func otherIndexes(q *driver.Query) (all [][]int) {
 	return all
 }
 
-// planningOf returns what a look-up needs of the planner. isTop says that it ends with LIMIT 1.
+// planningOf returns the planner's settings that a look-up needs in order to use its index. isTop says that it ends
+// with LIMIT 1.
 func planningOf(q *driver.Query, isTop bool) Planning {
 	same := comparedAsEqual(q)
 	allowsIncrementalSort := len(q.Order()) > same+1 && hasRival(q, same)
@@ -75,7 +80,8 @@ func planningOf(q *driver.Query, isTop bool) Planning {
 	return NoSortsIfKept
 }
 
-// alongIndex returns the conditions and the order of a look-up, whose rows are x. given are the expressions for its values.
+// alongIndex returns the WHERE conditions and the ORDER BY list that make a look-up use its index. The table's alias is
+// x, and given has the SQL expressions for the look-up's values.
 func alongIndex(q *driver.Query, given []string) (where []string, order string) {
 	t, by, same := q.Table, q.Order(), comparedAsEqual(q)
 	where = equals(t, by[:same], given)
@@ -95,7 +101,8 @@ func alongIndex(q *driver.Query, given []string) (where []string, order string) 
 	return where, sorted(t, by[same:], "x.", q.Descending)
 }
 
-// conditionOf returns what the rows x of a partial index have in common. The planner uses the index only if the statement says so too.
+// conditionOf returns the predicate of a partial index, as conditions on the alias x. The planner uses such an index
+// only if the statement repeats its predicate.
 func conditionOf(t *driver.Table, x *driver.Index) (where []string) {
 	for _, c := range x.Columns {
 		if t.Columns[c].Optional {
@@ -108,26 +115,31 @@ func conditionOf(t *driver.Table, x *driver.Index) (where []string) {
 	return where
 }
 
-// The server doesn't tell when it plans, so every statement that looks rows up is sent with the settings that its plan needs.
-// plans.go says why.
+// # The planner's settings
 //
-// The settings are local to the transaction. In a transaction that runs a user's statements, they are restored in the same round trip,
-// also before the commit, which can run the user's deferred triggers. The user's values wait in settings of our own meanwhile.
-// That takes five function calls for each setting, so the usual look-ups of a handler get only one.
+// The server doesn't tell when it plans, so every statement that looks rows up is sent with the settings that its plan
+// needs.
+//
+// The settings are local to the transaction. In a transaction that runs a user's statements, they are restored in the
+// same round trip, also before the commit, which can run the user's deferred triggers. Meanwhile the user's values are
+// kept in settings of our own. That takes five function calls for each setting, so the usual look-ups of a handler
+// change only one.
 
-// A Planning is what a statement needs of the planner. Each includes those before it.
+// A Planning says which of the planner's settings a statement needs. Each value includes the settings of the lower
+// ones.
 type Planning uint8
 
+// These are the values of a [Planning], from no settings to all.
 const (
 	AnyPlan       Planning = iota // it looks nothing up
-	NoSortsIfKept                 // no other index competes, so a plan goes wrong only if it is kept while its table grows
+	NoSortsIfKept                 // no other index competes, so only a plan that is kept as its table grows goes wrong
 	noSorts                       // it finds one row for each look-up
 	AllSettings
 )
 
 var sortsOff = setting{"enable_sort", "off"}
 
-// PlannerSettings has the settings of each planning.
+// PlannerSettings has, for each [Planning], the SQL calls that apply and restore its settings.
 var PlannerSettings = [...]settingCalls{
 	NoSortsIfKept: callsFor(sortsOff),
 	noSorts:       callsFor(sortsOff),
@@ -135,14 +147,16 @@ var PlannerSettings = [...]settingCalls{
 		sortsOff,
 		setting{"enable_incremental_sort", "off"}, // it would let in an index that only begins with the right order
 		setting{"enable_seqscan", "off"},          // a DELETE has no order
-		// The planner takes LIMIT $1 for a tenth of all rows. Such a plan looks so dear that the server would plan each call anew,
-		// compile the plan, or start workers for it. So does the sort that merges look-ups, since sorting is off.
+		// The planner takes LIMIT $1 for a tenth of all rows. Such a plan looks so expensive that the server would plan
+		// each call anew, compile the plan, or start workers for it. So does the sort that merges look-ups, since
+		// sorting is off.
 		setting{"plan_cache_mode", "force_generic_plan"},
 		setting{"jit", "off"},
 		setting{"max_parallel_workers_per_gather", "0"},
 	),
 }
 
+// A setting is one of the server's configuration parameters, with the value that the library needs.
 type setting struct{ name, value string }
 
 // set returns the call that changes the setting until the transaction ends.
@@ -150,9 +164,11 @@ func (s setting) set() string {
 	return fmt.Sprintf("pg_catalog.set_config('%s', '%s', true)", s.name, s.value)
 }
 
-// settingCalls are lists of function calls, for a SELECT.
+// settingCalls are three lists of SQL function calls, for the columns of a SELECT. Set applies some settings,
+// saveAndSet first saves their current values, and Restore brings the saved values back.
 type settingCalls struct{ Set, saveAndSet, Restore string }
 
+// callsFor returns the SQL calls that apply, save and restore the settings.
 func callsFor(settings ...setting) settingCalls {
 	const copyValue = "pg_catalog.set_config('%s', pg_catalog.current_setting('%s'), true)"
 	var set, save, restore []string
@@ -169,14 +185,15 @@ func callsFor(settings ...setting) settingCalls {
 	}
 }
 
-// A Carrier is a SELECT without a table. It can change the settings in further columns, which saves a statement.
+// A Carrier is a SELECT without a table that is sent anyway, such as a state query. It can apply or restore the
+// planner's settings in extra columns, which saves a statement for that.
 type Carrier struct {
 	Text               string
-	Setting, restoring [len(PlannerSettings)]string // by planning
-	SettingToEnd       [len(PlannerSettings)]string // like Setting, for a transaction that need not restore them
+	Setting, restoring [len(PlannerSettings)]string // Text, which also saves and applies, or restores, the settings
+	SettingToEnd       [len(PlannerSettings)]string // Text, which also applies the settings without saving them
 }
 
-// NewCarrier prepares the forms of a text for each planning.
+// NewCarrier returns the [Carrier] for a SELECT, with its variants for each [Planning].
 func NewCarrier(text string) *Carrier {
 	c := &Carrier{Text: text}
 	c.Setting[AnyPlan], c.SettingToEnd[AnyPlan], c.restoring[AnyPlan] = text, text, text
@@ -188,8 +205,8 @@ func NewCarrier(text string) *Carrier {
 	return c
 }
 
-// restoringPart continues a union of reads with a part that finds nothing, and restores the settings. By the time it runs, the
-// statement has its plan.
+// restoringPart returns a last UNION ALL branch for a read, which returns no rows and restores the planner's settings.
+// That is safe, because the statement has been planned by the time the branch runs.
 func restoringPart(types []driver.Type, p Planning) string {
 	nulls := make([]string, len(types))
 	for i, t := range types {
@@ -204,7 +221,7 @@ func isCarrier(s *Statement) bool { return s.Carrier != nil }
 
 func setsSavepoint(s *Statement) bool { return strings.HasPrefix(s.Text, "SAVEPOINT ") }
 
-// PlanningOfAll returns what the statements of a round trip need together.
+// PlanningOfAll returns the highest [Planning] that any of the statements needs.
 func PlanningOfAll(statements []*Statement) (p Planning) {
 	for _, s := range statements {
 		p = max(p, s.Planning)
@@ -212,15 +229,17 @@ func PlanningOfAll(statements []*Statement) (p Planning) {
 	return p
 }
 
-// HasChangedSettings reports whether the statement that [WithSettings] has added for p was carried out.
+// HasChangedSettings reports whether the server has run the statement with which [WithSettings] applied the settings of
+// p.
 func HasChangedSettings(statements []*Statement, p Planning) bool {
 	return p != AnyPlan && slices.ContainsFunc(statements, func(s *Statement) bool {
 		return s.Done && strings.HasSuffix(s.Text, PlannerSettings[p].saveAndSet)
 	})
 }
 
-// WithSettings returns the statements of a round trip in a user's transaction, with the settings of p around those that look
-// rows up. It can change their texts.
+// WithSettings returns the statements of a round trip in a user's transaction, so that the planner's settings of p are
+// applied before the first look-up and restored after the last. It adds statements for that, or changes the texts of
+// those that can do it too.
 func WithSettings(statements []*Statement, p Planning) []*Statement {
 	first := slices.IndexFunc(statements, looksUp)
 	if first < 0 {

@@ -9,7 +9,7 @@ import (
 // Purge returns the statement that deletes the rows of a purge, and fills in what it has found.
 func (t *Texts) Purge(p driver.Purge) *Statement {
 	s := shapeOf(p.Query, p.LookUps)
-	args := lists(nil, p.Table, p.Order()[:p.Equal+p.After], p.LookUps, s)
+	args := appendArgs(nil, p.Table, p.Order()[:p.Equal+p.After], p.LookUps, s)
 	var bounded []int
 	for _, bound := range p.AtMost {
 		bounded = append(bounded, bound.Column)

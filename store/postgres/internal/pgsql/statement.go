@@ -14,29 +14,41 @@ import (
 	"github.com/countersign/countersign/store/internal/deferred"
 )
 
-// A Statement is a text with its arguments, and what comes of it.
+// # Statements
+//
+// The methods of [Texts] in this file turn the engine's reads and writes into a [Statement], each in the same steps:
+//
+//  1. It reduces each read or write to its [shape], which has all that the SQL text depends on.
+//  2. It appends the values to the arguments: one for each column of a single row, or an array for each column of
+//     several.
+//  3. It takes the text for those shapes from the cache. texts.go builds a text that is missing, and numbers its
+//     parameters in the same order.
+//
+// So the number of rows does not change a text, and a connection prepares only a few statements.
+
+// A Statement is SQL text with its arguments. The session that runs it fills in its results.
 type Statement struct {
 	Text  string
 	Args  []any
 	Types []driver.Type // of the columns that it returns; nil: it returns no rows
 
-	changes   []shape  // of a statement that does nothing but write rows
-	isTried   bool     // it writes rows too, but is sent at once, and so is never merged
-	Planning  Planning // see planner_settings.go
-	restoring string   // see [text]
-	Carrier   *Carrier // nil unless its text is that of one
+	changes   []shape  // the shapes of a statement that only writes, for [Texts.Merge]; otherwise nil
+	isTried   bool     // it is a tried insert, which is sent at once and never merged
+	Planning  Planning // the planner's settings that it needs: see plans.go
+	restoring string   // a form of Text that also restores those settings, or ""
+	Carrier   *Carrier // set if the statement can also change the settings for others
 
 	OnRow func(row []any) // is called for each row, if it is not nil
 
 	Row  []any  // the last row that it has returned
-	Tag  string // the server's answer to one without rows
-	Done bool   // it was carried out
+	Tag  string // the server's command tag, if Types is nil
+	Done bool   // the server has run it without an error
 }
 
 // IsWrite reports whether the statement does nothing but write rows of the library's tables.
 func (s *Statement) IsWrite() bool { return s.changes != nil || s.isTried }
 
-// Keep copies the arguments that are in the memory of a caller.
+// Keep copies the statement's byte arguments, so that it can be sent after the caller has reused their memory.
 func (s *Statement) Keep() {
 	for i, arg := range s.Args {
 		switch arg := arg.(type) {
@@ -50,13 +62,13 @@ func (s *Statement) Keep() {
 	}
 }
 
-// Number returns the value of a statement that returns one number.
+// Number returns the result of a statement that has returned one integer, or 0 for NULL.
 func (s *Statement) Number() int64 {
 	n, _ := s.Row[0].(int64)
 	return n
 }
 
-// Find returns the statement that fills in what the reads find.
+// Find returns one statement that runs all the reads, and adds each row that it returns to the Found of its read.
 func (t *Texts) Find(reads ...*driver.Read) *Statement {
 	shapes := make([]shape, 0, MaxShapes) // stays on the stack
 	args := make([]any, 0, 2*len(reads))
@@ -64,10 +76,10 @@ func (t *Texts) Find(reads ...*driver.Read) *Statement {
 		r.Found = driver.Rows{Width: len(r.Shown())}
 		shapes = append(shapes, shapeOf(r.Query, r.LookUps))
 		shapes[i].top = r.Limit == 1
-		args = lists(args, r.Table, r.Order()[:r.Equal+r.After], r.LookUps, shapes[i])
+		args = appendArgs(args, r.Table, r.Order()[:r.Equal+r.After], r.LookUps, shapes[i])
 		shapes[i].bounded = IsBounded(r)
 		if shapes[i].bounded {
-			args = lists(args, r.Table, r.Order()[r.Equal:r.Equal+1], boundsOf(r), shapes[i])
+			args = appendArgs(args, r.Table, r.Order()[r.Equal:r.Equal+1], boundsOf(r), shapes[i])
 		}
 		if !r.Single() && !shapes[i].top {
 			if r.Limit > 0 {
@@ -81,13 +93,13 @@ func (t *Texts) Find(reads ...*driver.Read) *Statement {
 	return &Statement{Text: made.sql, Args: args, Types: made.types, Planning: made.planning, restoring: made.restoring, OnRow: func(row []any) {
 		n := row[0].(int64)
 		found := reads[n].Add()
-		for i, place := range made.places[n] {
-			found[i] = row[place]
+		for i, position := range made.positions[n] {
+			found[i] = row[position]
 		}
 	}}
 }
 
-// boundsOf returns [driver.Read].Until or Below, with a row for each look-up.
+// boundsOf returns the upper bounds of a read, from its Until or Below, as one row for each look-up.
 func boundsOf(r *driver.Read) driver.Rows {
 	bounds := driver.Rows{Width: 1}
 	for _, until := range r.Until {
@@ -99,32 +111,33 @@ func boundsOf(r *driver.Read) driver.Rows {
 	return bounds
 }
 
-// IsBounded reports whether a read obeys its Until, or a Below that bounds each look-up. One that waits for locks does
-// not, because its look-ups are sorted.
+// IsBounded reports whether the statement for r applies an upper bound to each look-up, from r.Until or r.Below. A read
+// that waits for locks ignores its bounds, because its look-ups get sorted and would no longer match them.
 func IsBounded(r *driver.Read) bool {
 	return (r.Until != nil || r.Below != nil && !slices.Contains(r.Below, "")) && (!r.Lock || r.Skip)
 }
 
-// Write returns the statement for writes.
+// Write returns one statement that does all the writes. They don't see each other's rows.
 func (t *Texts) Write(writes []driver.Write) *Statement {
 	shapes, args := appendWrites(nil, nil, writes)
 	made := t.writes(shapes)
 	return &Statement{Text: made.sql, Args: args, changes: shapes, Planning: made.planning}
 }
 
+// appendWrites appends the shape and the arguments of each write.
 func appendWrites(shapes []shape, args []any, writes []driver.Write) ([]shape, []any) {
 	shapes = slices.Grow(shapes, len(writes))
 	for _, w := range writes {
 		s := shapeOf(w.Change, w.Rows)
 		shapes = append(shapes, s)
 		args = slices.Grow(args, w.Width-bits.OnesCount64(uint64(s.nulls|s.zeros)))
-		args = lists(args, w.Table, w.Given(), w.Rows, s)
+		args = appendArgs(args, w.Table, w.Given(), w.Rows, s)
 	}
 	return shapes, args
 }
 
-// Merge adds the writes of second to first. It reports false if they must stay apart: the parts of a
-// statement do not see each other.
+// Merge adds the writes of second to first, so that one statement does both. It reports false, and changes nothing, if
+// they can't be merged, as when they use the same table: the parts of a statement don't see each other's rows.
 func (t *Texts) Merge(first, second *Statement) bool {
 	if first.changes == nil || second.changes == nil || len(first.changes)+len(second.changes) > MaxShapes {
 		return false
@@ -147,12 +160,14 @@ func (t *Texts) Merge(first, second *Statement) bool {
 	return true
 }
 
-// deferredArgs leaves room for the answer, which is usually merged into the statement.
+// deferredArgs is the initial capacity for the arguments of a deferred or tried insert. It also fits the message's
+// answer, which is usually merged into a deferred insert.
 const deferredArgs = 40
 
 var verdictTypes = []driver.Type{driver.Integer}
 
-// DeferredInsert returns the statement that checks the assumptions of an insert, and writes its rows.
+// DeferredInsert returns the statement that writes the rows of a deferred insert, and fails with [WrongAssumption] if a
+// cached row has changed. With insert.Unless, it writes nothing for a duplicate, and returns 0 then.
 func (t *Texts) DeferredInsert(insert deferred.Insert) *Statement {
 	st := &Statement{changes: make([]shape, 0, MaxShapes/2), Args: make([]any, 0, deferredArgs)}
 	st.changes, st.Args = appendChecks(st.changes, st.Args, expected, insert.Assumed.Reads()...)
@@ -171,7 +186,8 @@ func (t *Texts) DeferredInsert(insert deferred.Insert) *Statement {
 	return st
 }
 
-// TriedInsert returns the statement for [deferred.Comparer.Try]. It returns rows only if it has written.
+// TriedInsert returns the statement for [deferred.Comparer.Try]. It writes nothing if a cached row has changed or the
+// first row's key is taken, and returns rows only if it has written.
 func (t *Texts) TriedInsert(insert deferred.Insert) *Statement {
 	shapes, args := make([]shape, 0, MaxShapes), make([]any, 0, deferredArgs) // the shapes stay on the stack
 	if insert.Assumed != nil {
@@ -185,6 +201,8 @@ func (t *Texts) TriedInsert(insert deferred.Insert) *Statement {
 	}
 }
 
+// appendChecks appends a shape with the given role for each read, and as its arguments the row that the read must find,
+// and its look-up.
 func appendChecks(shapes []shape, args []any, as role, reads ...*driver.Read) ([]shape, []any) {
 	for _, r := range reads {
 		shapes = append(shapes, shape{of: r.Query, scalars: oneRow, top: true, role: as})
@@ -199,18 +217,20 @@ func HasDeferredInsert(s *Statement) bool {
 	return slices.ContainsFunc(s.changes, func(c shape) bool { return c.role != 0 })
 }
 
-// ContendedWait is how long a [contended.Tx] waits for a row. Other claims hold one for a few round trips at most. It is well below the
-// server's deadlock_timeout, so that no other transaction is aborted in its place.
+// ContendedWait is how long a [contended.Tx] waits for a row lock. Other claims hold one for a few round trips at most.
+// It is well below the server's deadlock_timeout, so that in a deadlock the claim gives up before the server aborts
+// another transaction.
 const ContendedWait = 250 * time.Millisecond
 
 var setContendedWait = setting{"lock_timeout", strconv.FormatInt(ContendedWait.Milliseconds(), 10)}.set()
 
-// EnterQueues takes a timeout and the numbers of advisory locks.
-// The server evaluates the columns from left to right. So the first timeout is for the queues, and the second for the rows.
+// EnterQueues is the statement that waits up to $1 milliseconds for each of the advisory locks $2, and then sets the
+// lock timeout for rows to [ContendedWait]. It relies on the server evaluating columns from left to right.
 var EnterQueues = "SELECT pg_catalog.set_config('lock_timeout', $1::text, true), " +
 	"(SELECT pg_catalog.count(pg_catalog.pg_advisory_xact_lock(n)) FROM pg_catalog.unnest($2::bigint[]) n), " + setContendedWait
 
-// LockUnchanged returns the statement that enters the queues of a condition, locks its rows, and fails unless they meet it.
+// LockUnchanged returns the statement that waits for a condition's advisory locks and locks its rows. It fails if a row
+// has changed, or its counter is out of range. queues are the arguments of [EnterQueues].
 func (t *Texts) LockUnchanged(c contended.Condition, queues []any) *Statement {
 	table, counter := c.Counter.Table, c.Counter.Set[0]
 	given := append(table.All(), counter, counter)
@@ -224,13 +244,14 @@ func (t *Texts) LockUnchanged(c contended.Condition, queues []any) *Statement {
 		hasAll := fmt.Sprintf("(SELECT pg_catalog.count(*) FROM (%s) w CROSS JOIN LATERAL (SELECT 1 FROM %s) o) = %s", list, scan, b.parameter("bigint"))
 		return &text{sql: EnterQueues + ", " + assertion([]string{hasAll})}
 	})
-	return &Statement{Text: made.sql, Args: append(lists(queues, table, given, c.Rows, rows), int64(c.Rows.Len()))}
+	return &Statement{Text: made.sql, Args: append(appendArgs(queues, table, given, c.Rows, rows), int64(c.Rows.Len()))}
 }
 
-// IncrementIfAbsent returns the statement for the rest of a condition.
+// IncrementIfAbsent returns the statement that fails if c.Absent finds a row, and otherwise adds c.Increments to the
+// counters. Send it after [Texts.LockUnchanged].
 func (t *Texts) IncrementIfAbsent(c contended.Condition) *Statement {
 	shapes := []shape{shapeOf(c.Absent.Query, c.Absent.LookUps)}
-	args := lists(nil, c.Absent.Table, c.Absent.Order(), c.Absent.LookUps, shapes[0])
+	args := appendArgs(nil, c.Absent.Table, c.Absent.Order(), c.Absent.LookUps, shapes[0])
 	if c.Increments.Len() > 0 {
 		shapes, args = appendWrites(shapes, args, []driver.Write{{Change: c.Counter, Rows: c.Increments}})
 		shapes[1].increments = true
@@ -245,27 +266,29 @@ func (t *Texts) IncrementIfAbsent(c contended.Condition) *Statement {
 	return &Statement{Text: made.sql, Args: args}
 }
 
-// Guess returns the statement for writes that returns 0, and writes nothing, if a row is not the same.
+// Guess returns the statement for an optimistic write. If all rows in same are unchanged, it does the writes and
+// returns 1. Otherwise it writes nothing and returns 0.
 func (t *Texts) Guess(same []driver.Same, writes []driver.Write) *Statement {
 	shapes, args := make([]shape, 0, MaxShapes), make([]any, 0, 32)
 	for _, s := range same {
 		table := t.same(s)
 		shapes = append(shapes, shapeOf(table, s.Rows))
-		args = lists(args, s.Table, s.Table.All()[:table.compared], s.Rows, shapes[len(shapes)-1])
+		args = appendArgs(args, s.Table, s.Table.All()[:table.compared], s.Rows, shapes[len(shapes)-1])
 	}
 	shapes, args = appendWrites(shapes, args, writes)
 	made := t.guesses(shapes)
 	return &Statement{Text: made.sql, Args: args, Types: made.types, Planning: made.planning}
 }
 
-// same returns always the same pointer for a table, by which its text is found again.
+// same returns the [sameTable] for s. Equal ones get the same pointer, because the cache of texts uses it as a key.
 func (t *Texts) same(s driver.Same) *sameTable {
 	table := sameTable{s.Table, s.Lock, cmp.Or(s.Compared, len(s.Table.Columns))}
 	kept, _ := t.made.LoadOrStore(table, &table)
 	return kept.(*sameTable)
 }
 
-// Locking returns q with a lock, and always the same pointer, by which its text is found again.
+// Locking returns a copy of q that locks its rows. Each q always gets the same pointer, because the cache of texts uses
+// it as a key.
 func (t *Texts) Locking(q *driver.Query) *driver.Query {
 	locked := *q
 	locked.Lock = true
@@ -282,19 +305,22 @@ func (t *Texts) DeleteAll(table *driver.Table, key []any) *Statement {
 // MaxShapes is how many reads or writes one statement can have.
 const MaxShapes = 16
 
-// A shape is what the text for a query or a change depends on.
+// A shape has everything about one read or write that its SQL text depends on. Shapes are the keys of the cache of
+// texts.
 type shape struct {
 	of      any       // a *driver.Query, *driver.Change or *driver.Table
 	scalars columnSet // the columns whose parameter is one value for all rows; the others are arrays
 	nulls   columnSet // the columns of a single new row that have no value, and so no parameter
-	zeros   columnSet // likewise for those that are 0
+	zeros   columnSet // the columns of a single new row that are 0, and so have no parameter
 	top     bool      // only the first row is wanted
 	bounded bool      // each look-up has one more value: see [driver.Read].Until and Below
-	role    role      // or 0
+	role    role      // its part in a deferred or tried insert; otherwise 0
 
 	increments bool // an update adds to the first column that it sets
 }
 
+// shapeOf returns the shape of a query, a change or a table for the given rows. It decides which columns are sent as
+// arrays, which as single values, and which need no parameter.
 func shapeOf(of any, r driver.Rows) shape {
 	s := shape{of: of}
 	c, isChange := of.(*driver.Change)
@@ -318,10 +344,11 @@ func shapeOf(of any, r driver.Rows) shape {
 	return s
 }
 
-// manyRows is the size from which an update sends a value only once if all rows have it. Each set
-// of such columns needs a statement of its own.
+// manyRows is the number of rows from which an update sends a column as a single value if all rows agree on it. Smaller
+// updates don't, because each set of such columns needs a prepared statement of its own.
 const manyRows = 64
 
+// columnsWith returns the columns in which row has the wanted value.
 func columnsWith(row []any, wanted any) (found columnSet) {
 	for column, value := range row {
 		if value == wanted {
@@ -331,7 +358,7 @@ func columnsWith(row []any, wanted any) (found columnSet) {
 	return found
 }
 
-// table returns that of a query or a change.
+// table returns the table that the shape's query reads or its change writes.
 func (s shape) table() *driver.Table {
 	if q, ok := s.of.(*driver.Query); ok {
 		return q.Table
@@ -349,10 +376,10 @@ func (s shape) lookUpColumns() []driver.Column {
 	return columns
 }
 
-// A columnSet has a bit for each column.
+// A columnSet is a set of column positions, with one bit for each.
 type columnSet uint64
 
-// oneRow has all columns: a single row needs no arrays.
+// oneRow is the set of all columns. As shape.scalars, it says that there is a single row, which is sent without arrays.
 // An array would cost the server a function scan in each statement.
 const oneRow = ^columnSet(0)
 
@@ -362,13 +389,13 @@ func (s columnSet) has(column int) bool { return s&(1<<column) != 0 }
 type role uint8
 
 const (
-	expected    role = iota + 1 // a query
-	unless                      // a query, behind the expected ones
-	conditional                 // an insert
+	expected    role = iota + 1 // a query that must find a cached row unchanged
+	unless                      // a query for a duplicate, which cancels the insert; it follows the expected ones
+	conditional                 // an insert that depends on those queries
 )
 
-// lists appends the parameters for rows: a value or an array for each column.
-func lists(args []any, t *driver.Table, columns []int, r driver.Rows, s shape) []any {
+// appendArgs appends the arguments for rows to args: a single value or an array for each column, as the shape says.
+func appendArgs(args []any, t *driver.Table, columns []int, r driver.Rows, s shape) []any {
 	for i, column := range columns {
 		switch c := t.Columns[column]; {
 		case s.nulls.has(i), s.zeros.has(i):
@@ -412,6 +439,7 @@ func arrayOf[V any](r driver.Rows, column int, appendValue func([]byte, V) []byt
 	return string(append(b, '}'))
 }
 
+// optionals returns column i as a slice of pointers, in which nil stands for NULL.
 func optionals[V any](r driver.Rows, i int) []*V {
 	all := make([]*V, r.Len())
 	for n := range all {
@@ -424,7 +452,7 @@ func optionals[V any](r driver.Rows, i int) []*V {
 
 var arrayEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
 
-// AppendQuoted appends an element of the text form of an array.
+// AppendQuoted appends s to b, quoted and escaped as an element of a Postgres array literal.
 func AppendQuoted(b []byte, s string) []byte {
 	return append(append(append(b, '"'), arrayEscapes.Replace(s)...), '"')
 }
