@@ -14,10 +14,10 @@ import (
 const shortGap = time.Second
 
 // A claim that doesn't wait finds nothing while another instance has locked the kind. So before a drain leaves due jobs
-// behind, it looks again.
+// behind, it polls again.
 const (
-	maxExtraLooks  = 2
-	extraLookPause = 25 * time.Millisecond
+	maxExtraPolls  = 2
+	extraPollPause = 25 * time.Millisecond
 )
 
 // drainer keeps the embedded field of [Worker] unexported.
@@ -50,7 +50,7 @@ type draining struct {
 	*run
 	began      time.Time
 	foundAt    time.Time // when a claim has last got a job
-	extraLooks int       // in a row, for due jobs that no rate limit holds back
+	extraPolls int       // in a row, for due jobs that no rate limit holds back
 	hasWaited  bool      // for a rate limit
 }
 
@@ -72,17 +72,17 @@ func (d *draining) step() (next time.Duration, err error) {
 	found, err := d.claimSome(d.part.Claiming)
 	if found {
 		d.foundAt = time.Now()
-		d.extraLooks = 0
+		d.extraPolls = 0
 	}
 	if found || err != nil {
 		return 0, err
 	}
-	return d.untilNextLook()
+	return d.untilNextPoll()
 }
 
-// untilNextLook follows a claim that has found nothing. It returns how long to wait for the due jobs that are
-// left, or [runner.Idle].
-func (d *draining) untilNextLook() (time.Duration, error) {
+// untilNextPoll returns how long to wait for the due jobs that are left, or [runner.Idle]. Call it after a claim that
+// has found nothing.
+func (d *draining) untilNextPoll() (time.Duration, error) {
 	if pause := time.Until(d.nextToken); pause > 0 && d.mayWait(pause) {
 		return d.waitForRate(pause), nil
 	}
@@ -93,17 +93,17 @@ func (d *draining) untilNextLook() (time.Duration, error) {
 	if len(left) == 0 {
 		return runner.Idle, err
 	}
-	pause, isLimited := untilNextJob(left, d.extraLooks > 0)
+	pause, isLimited := untilNextJob(left, d.extraPolls > 0)
 	switch {
 	case isLimited && pause == 0: // the limit may allow the job only since the claim
-		d.extraLooks++
+		d.extraPolls++
 		return 0, nil
 	case isLimited && d.mayWait(pause):
-		d.extraLooks = 0
+		d.extraPolls = 0
 		return d.waitForRate(pause), nil
-	case d.extraLooks < maxExtraLooks:
-		d.extraLooks++
-		return extraLookPause, nil
+	case d.extraPolls < maxExtraPolls:
+		d.extraPolls++
+		return extraPollPause, nil
 	}
 	d.warnOfUnusedRate(left)
 	return runner.Idle, nil
@@ -113,7 +113,7 @@ func (d *draining) untilNextLook() (time.Duration, error) {
 func (d *draining) waitForRate(pause time.Duration) time.Duration {
 	d.hasWaited = true
 	d.part.NoteWork()
-	d.outside.noteWait(pause)
+	d.outside.addWait(pause)
 	return pause
 }
 
@@ -206,8 +206,8 @@ func (t *task) withOwnWork(ctx context.Context) context.Context {
 	return runner.WithOwnWork(ctx, &t.part.Own)
 }
 
-// noteClaim adds the outside jobs of a claim to the streak. [task.finish] removes them.
-func (o *outsideJobs) noteClaim(tasks []*task, askedAt time.Time) {
+// addClaim adds the outside jobs of a claim to the streak. [task.finish] removes them.
+func (o *outsideJobs) addClaim(tasks []*task, askedAt time.Time) {
 	if o == nil {
 		return
 	}
@@ -239,12 +239,12 @@ func (t *task) ageAtClaim() time.Duration {
 	return min(claimedAt.Sub(t.RecordedAt), claimedAt.Sub(t.NotBefore))
 }
 
-// noteWait adds a wait for a rate limit to the streak. The streak bridges a short wait by itself, once the job begins.
+// addWait adds a wait for a rate limit to the streak. The streak bridges a short wait by itself, once the job begins.
 //
 // A long wait must count while it lasts, when the worker doesn't know the next job yet. So it counts unless all limited
 // jobs so far were inside jobs. A wrong guess can't keep the drain open for ever, because RateLimitWait ends such
 // waits.
-func (o *outsideJobs) noteWait(pause time.Duration) {
+func (o *outsideJobs) addWait(pause time.Duration) {
 	if pause > shortGap && (o.hasLimitedOutside || !o.hasLimitedInside) {
 		o.streak.Wait(pause)
 	}

@@ -49,12 +49,12 @@ type PayloadInvalidError struct {
 }
 
 func (e *PayloadInvalidError) Error() string {
-	const most = 5
+	const maxShown = 5
 	var b strings.Builder
 	fmt.Fprintf(&b, "occurrence: the payload of %.80q of trigger %.80q is invalid", e.IdempotencyID, e.Trigger)
 	for i, v := range e.Violations {
-		if i == most {
-			fmt.Fprintf(&b, "; and %d more", len(e.Violations)-most)
+		if i == maxShown {
+			fmt.Fprintf(&b, "; and %d more", len(e.Violations)-maxShown)
 			break
 		}
 		fmt.Fprintf(&b, "; at %.80q: %s", v.Pointer, v.Message)

@@ -142,9 +142,9 @@ func checkLimitsOfKind(limits []LimitDefinition) error {
 }
 
 // checkLimitsOfClaim checks the limits of each trigger, and that a name has the same options in all.
-func checkLimitsOfClaim(byTrigger map[string][]LimitDefinition) error {
+func checkLimitsOfClaim(byKind map[string][]LimitDefinition) error {
 	byName := map[string]LimitDefinition{}
-	for name, limits := range byTrigger {
+	for name, limits := range byKind {
 		if err := countersign.CheckIdentity("trigger", name); err != nil {
 			return err
 		}
@@ -258,11 +258,11 @@ func (t *task) throttle(ctx context.Context, throttle *jobstep.Throttle) error {
 	return t.release(ctx, req, cmp.Or(mistake, error(throttle)))
 }
 
-// noteMissingLimitKey notes that the job lacks the key that its kind would give it. It shares its queue's key with the jobs of other
-// customers, so it must not pause that.
-func (t *task) noteMissingLimitKey(trigger string) {
+// flagMissingLimitKey records and logs that the job lacks the limit key that its kind would give it. The job shares its
+// queue's key with the jobs of other customers, so it must not pause that key.
+func (t *task) flagMissingLimitKey(kind string) {
 	t.lacksLimitKey.Store(true)
-	if _, isLogged := t.missingKeys.LoadOrStore(trigger, true); !isLogged {
+	if _, isLogged := t.missingKeys.LoadOrStore(kind, true); !isLogged {
 		t.log().Warn("worker: a job lacks the key of its kind's WithLimitKey, so it shares its limit with other customers: " +
 			"record it with the kind's own Record or Start, or give its row in new_jobs a limit_key")
 	}

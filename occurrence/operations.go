@@ -76,13 +76,13 @@ type ListOccurrences struct {
 	After   string // Next of the page before
 }
 
-// validPlace matches the cursor of a page: the number of a phase, the sort value in that phase, and the
+// validCursor matches the cursor of a page: the number of a phase, the sort value in that phase, and the
 // number of the last occurrence.
-var validPlace = regexp.MustCompile(`^([01]\.-?[0-9]{1,18}\.[0-9]{1,19})?$`)
+var validCursor = regexp.MustCompile(`^([01]\.-?[0-9]{1,18}\.[0-9]{1,19})?$`)
 
 // Check returns the first error in the request.
 func (r ListOccurrences) Check() error {
-	if !validPlace.MatchString(r.After) {
+	if !validCursor.MatchString(r.After) {
 		return &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
 	}
 	if err := checkQueue(r.Scope); err != nil {

@@ -41,14 +41,16 @@ type Queue interface {
 	// rule applies to CompleteOccurrence, FailOccurrence and ReleaseOccurrence.
 	RenewLease(ctx context.Context, req RenewLease) (Settled, error)
 
-	// CompleteOccurrence marks the occurrence as completed. If it was already completed under this lease, Already is set.
+	// CompleteOccurrence marks the occurrence as completed. If it was already completed under this lease, Already is
+	// set.
 	CompleteOccurrence(ctx context.Context, req CompleteOccurrence) (Settled, error)
 
 	// FailOccurrence says that the attempt has failed. The occurrence waits before it is tried
 	// again. After the last attempt it is quarantined.
 	FailOccurrence(ctx context.Context, req FailOccurrence) (Settled, error)
 
-	// ReleaseOccurrence returns an occurrence to the queue, and the attempt does not count. A second call with the same lease gets a [*LeaseLostError].
+	// ReleaseOccurrence returns an occurrence to the queue, and the attempt does not count. A second call with the same
+	// lease gets a [*LeaseLostError].
 	ReleaseOccurrence(ctx context.Context, req ReleaseOccurrence) (Settled, error)
 
 	// ReadOccurrence returns an occurrence with the receipts of its effects. If there is none with
@@ -56,12 +58,12 @@ type Queue interface {
 	ReadOccurrence(ctx context.Context, req ReadOccurrence) (Occurrence, error)
 }
 
-// Settled is what became of an occurrence.
+// Settled is the state of an occurrence after a request has changed it.
 type Settled struct {
 	State      State
 	Already    bool      // the same request has succeeded before, under this lease
-	LeaseUntil time.Time // if it is InProgress
-	DueAt      time.Time // if it is Waiting
+	LeaseUntil time.Time // when the lease ends, if the state is InProgress
+	DueAt      time.Time // when the occurrence can be claimed again, if the state is Waiting
 	// Settlement tells whether the transaction has committed. It is nil if the change is already
 	// durable.
 	Settlement *countersign.Settlement
@@ -71,21 +73,21 @@ type Settled struct {
 type ClaimOccurrences struct {
 	// Scope is the queue. With an event store only, it is all queues of that event store.
 	Scope    countersign.Scope
-	Worker   string        // who claims, unique for each start of a worker
-	Max      int           // at most MaxClaims; 0 is 1
-	Lease    time.Duration // 0 is DefaultLease; a longer one than MaxLease is shortened to that
-	Triggers []string      // only these triggers; empty means all
+	Worker   string        // the worker's name, which must be unique for each start of a worker
+	Max      int           // how many occurrences to lease, at most MaxClaims; 0 is 1
+	Lease    time.Duration // how long the leases last, cut to MaxLease; 0 is DefaultLease
+	Triggers []string      // the job kinds to claim; empty means all
 	// Wait is how long to wait if there is nothing to claim. 0 returns at once.
 	Wait time.Duration
 
 	// Definitions has the settings that the worker's code gives to some triggers, in each queue of the scope.
 	Definitions map[string]Definition `json:",omitzero"`
 
-	// Limits has the named limits that the worker's code gives to some triggers, in the whole event store. An empty list says that a
-	// trigger has none. The store keeps them, and they bind all claims, also those that bring none.
+	// Limits has the named limits that the worker's code gives to some triggers, in the whole event store. An empty
+	// list says that a trigger has none. The store keeps them, and they bind all claims, also those that bring none.
 	//
-	// If workers differ, the one that has begun to claim last decides. Once nobody has claimed with its limits for a minute,
-	// and the last such worker runs no job, those of the others hold again.
+	// If workers differ, the one that has begun to claim last decides. Once nobody has claimed with its limits for a
+	// minute, and the last such worker runs no job, those of the others hold again.
 	Limits map[string][]LimitDefinition `json:",omitzero"`
 
 	// The other fields are set by workers and servers. A wrapper must pass them on, and an adapter may ignore them.
@@ -94,10 +96,10 @@ type ClaimOccurrences struct {
 	// learns of cancellations, of backlogs, and of the leases of a claim whose answer was lost.
 	Link *jobhost.Link `json:"-"`
 
-	// Logger learns of the jobs that the claim quarantines, and of limits that don't work as intended.
+	// Logger gets a line for each job that the claim quarantines, and for limits that don't work as intended.
 	Logger *slog.Logger `json:"-"`
 
-	// Remote is nil unless a server claims for a worker in another process.
+	// Remote has the terms of a claim that a server makes for a worker in another process. It is nil otherwise.
 	Remote *jobhost.RemoteClaim `json:"-"`
 
 	// WithinQueue says that the remote worker lacks the scope of the whole event store. Limits then changes nothing,
@@ -144,7 +146,7 @@ func (r ClaimOccurrences) Check() error {
 type RenewLease struct {
 	Scope  countersign.Scope
 	Lease  Lease
-	Length time.Duration // from now on; 0 is DefaultLease, a longer one than MaxLease is shortened to that
+	Length time.Duration // how long the lease lasts from now, cut to MaxLease; 0 is DefaultLease
 
 	// Overdue says that the handler has outlasted its timeout, and still runs. The job gets that as its LastError, and
 	// counts as failing since its claim, so that alerts see it. Its lease and its attempts stay, and it can still be
@@ -165,7 +167,8 @@ type CompleteOccurrence struct {
 	Scope countersign.Scope
 	Lease Lease
 
-	// ClosesGivenUp also cancels the quarantined occurrence for which this one compensates, if there is one: see [JobOptions].
+	// ClosesGivenUp also cancels the quarantined occurrence for which this one compensates, if there is one: see
+	// [JobOptions].
 	ClosesGivenUp bool `json:",omitzero"`
 
 	// Burst is set by a server for completions that it begins together, so that they share a commit.
@@ -180,16 +183,17 @@ type FailOccurrence struct {
 	Scope countersign.Scope
 	Lease Lease
 	Error string // what went wrong; a text longer than MaxErrorBytes loses its middle
-	Never bool   // trying again can't help: quarantine it now
+	Never bool   // quarantines the job now, because another attempt can't help
 
 	// Delay is the time until the next attempt. 0 is [FirstRetry], doubled with each attempt up to [LongestRetry].
 	Delay time.Duration `json:",omitzero"`
 
-	// Hold says that the worker's code is at fault, and not the job: see [Occurrence].HeldSince. The attempt does not count. The
-	// job waits as long as it has been held so far, at least [FirstRetry] and at most [LongestRetry].
+	// Hold says that the worker's code is at fault, and not the job: see [Occurrence].HeldSince. The attempt does not
+	// count. The job waits as long as it has been held so far, at least [FirstRetry] and at most [LongestRetry].
 	Hold bool `json:",omitzero"`
 
-	// Discard cancels the job instead of quarantining it: see [Discard]. It requires Never. A flow is held all the same.
+	// Discard cancels the job instead of quarantining it: see [Discard]. It requires Never. A flow is held all the
+	// same.
 	Discard bool `json:",omitzero"`
 }
 
@@ -215,19 +219,20 @@ type ReleaseOccurrence struct {
 	// releases with a delay, each further one counts as a failed attempt. A release without a delay never
 	// counts.
 	Delay time.Duration
-	// Until is an alternative to Delay, as a time of the store. Such a release never counts.
+	// Until is when the occurrence can be claimed again, by the store's clock. It is an alternative to Delay, and such
+	// a release never counts as a failed attempt.
 	Until time.Time `json:",omitzero"`
 
-	// Uncounted says that a release with a Delay never counts either: see [Snooze]. With a Delay of exactly one
-	// microsecond, the job only goes behind the due ones, and stays failing if it was.
+	// Uncounted keeps a release with a Delay from counting towards MaxPostponements: see [Snooze]. With a Delay of
+	// exactly one microsecond, the job only goes behind the due ones, and stays failing if it was.
 	Uncounted bool `json:",omitzero"`
 
-	// Throttles names a limit that pauses for Delay, but at most for [MaxThrottle]: see [Limit.Throttled]. A name that no worker has
-	// defined pauses nothing.
+	// Throttles names a limit that pauses for Delay, but at most for [MaxThrottle]: see [Limit.Throttled]. A name that
+	// no worker has defined pauses nothing.
 	Throttles string `json:",omitzero"`
 
-	// WithinQueue is set by a server for a caller that lacks the scope of the whole event store. The store then refuses to pause a
-	// limit that is not per key.
+	// WithinQueue is set by a server for a caller that lacks the scope of the whole event store. The store then refuses
+	// to pause a limit that is not per key.
 	WithinQueue guarded.Flag `json:"-"`
 
 	// Setback is set by a worker or a consumer that gives the job back after a failure or an outage, or with an effect
@@ -283,6 +288,7 @@ func (l Lease) check(scope countersign.Scope) error {
 	return countersign.CheckIdentity("worker", cmp.Or(l.Worker, "-"))
 }
 
+// checkID returns an error unless scope is one queue, and id has the form that [ID] returns.
 func checkID(scope countersign.Scope, id string) error {
 	if err := checkQueue(scope); err != nil {
 		return err

@@ -20,6 +20,16 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
+// Enqueueing a job takes these steps:
+//
+//  1. [Job.Record] encodes the payload, picks the queue, and builds a [Record]. A job without an ID gets a random one.
+//  2. A [Client] sends the record to [Queue.RecordOccurrences] of the store, or of the caller's transaction.
+//  3. The store validates it with [Record.Check], and inserts the job unless its [ID] exists already.
+//  4. If the store doesn't know the job kind yet, Job.Record registers the kind and sends the record again.
+//
+// A job's id is a hash of its queue, its kind and its idempotency id. So the client can repeat a request after an
+// unknown outcome, and never makes a second job.
+
 // RecordOptions are the options of [Job.Record]. The zero value enqueues a new job that is due at once.
 type RecordOptions struct {
 	// ID makes the job unique for ever: enqueueing it again changes nothing, even after it has ended. With
@@ -41,29 +51,30 @@ type RecordOptions struct {
 	// Replace cancels the waiting job with the UniqueKey, and records this one. With a Delay, that debounces. Without
 	// Delay and At, this job keeps the place of the other one in the queue and in their OrderKey.
 	Replace bool
-	// MaxDelay limits the debouncing of Replace: this job is due no later than MaxDelay after the first of the records that it
-	// stands for, by the store's clock. So a steady stream of records can't postpone the work for ever. If that time has passed
-	// already, its priority is raised by one, so that it does not go to the end of a backlog again. Once a job has begun or was
-	// cancelled, the next record starts a new wait. 0 is no limit.
+	// MaxDelay limits the debouncing of Replace: this job is due no later than MaxDelay after the first of the records
+	// that it stands for, by the store's clock. So a steady stream of records can't postpone the work for ever. If that
+	// time has passed already, its priority is raised by one, so that it does not go to the end of a backlog again.
+	// Once a job has begun or was cancelled, the next record starts a new wait. 0 is no limit.
 	MaxDelay time.Duration
 
-	Delay time.Duration // until it is due, by the store's clock
-	At    time.Time     // when it is due; an alternative to Delay
+	Delay time.Duration // how long until the job is due, by the store's clock
+	At    time.Time     // when the job is due; an alternative to Delay
 
-	// LimitKey is the job's key in a limit per key, such as the host that it calls: see [LimitOptions]. Within a kind, a queue and a
-	// priority, keys take turns. The default is that of [Job.WithLimitKey].
+	// LimitKey is the job's key in a limit per key, such as the host that it calls: see [LimitOptions]. Within a kind,
+	// a queue and a priority, keys take turns. The default is that of [Job.WithLimitKey].
 	LimitKey string
 
 	// DataSubject replaces that of the context: see [countersign.WithDataSubject]. A job with a UniqueKey inherits
 	// the context's only if the key names it, and an erasure then waits for the job. Set this to have it cancelled.
 	DataSubject string
 
-	Priority int               // as in [Record]
-	OrderKey string            // as in [Record]
-	Scope    countersign.Scope // its queue; the default is [countersign.DefaultScope], but see [JobOptions].PerTenant
+	Priority int    // jobs with a higher priority are claimed first: see [Record]
+	OrderKey string // jobs of a kind with the same key run one after another: see [Record]
+	// Scope is the job's queue. The default is [countersign.DefaultScope], but see [JobOptions].PerTenant.
+	Scope countersign.Scope
 }
 
-// A Recorder is a backend, or a transaction of one.
+// A Recorder can enqueue jobs and register their kinds. Every backend is one, and so is each of its transactions.
 type Recorder interface {
 	Queue
 	trigger.Store
@@ -76,8 +87,8 @@ type Recorder interface {
 // If a [Worker] on the same store has a free slot, the job can be stored with its lease, and is then [InProgress] from
 // the beginning: see "When a job starts" in the package's documentation.
 //
-// In a handler's transaction on a server, a job without an ID is checked against the cached schema of its kind. If that or the
-// queue has changed, the handler runs again.
+// In a handler's transaction on a server, a job without an ID is checked against the cached schema of its kind. If that
+// or the queue has changed, the handler runs again.
 //
 // The errors are those of [Client.Record]. If you call it again after an [*UnknownOutcomeError], only an ID
 // prevents a second job.
@@ -85,6 +96,8 @@ func (j *Job[Payload]) Record(ctx context.Context, tx Recorder, p Payload, o *Re
 	return j.untyped().record(ctx, tx, &p, o)
 }
 
+// record implements [Job.Record]. p points to the payload. If the store doesn't know the job kind, record registers it
+// and tries again.
 func (j untypedJob) record(ctx context.Context, tx Recorder, p any, o *RecordOptions) (Recorded, error) {
 	if err := j.checkCall(ctx, tx); err != nil {
 		return Recorded{}, err
@@ -103,18 +116,19 @@ func (j untypedJob) record(ctx context.Context, tx Recorder, p any, o *RecordOpt
 	client := Client{queue: tx, scope: scope}
 	recorded, err := client.Record(ctx, record)
 	if _, isUnknown := errors.AsType[*UnknownTriggerError](err); isUnknown {
-		if err := registerForAny(ctx, tx, client.scope.EventStore, j.trigger); err != nil {
+		if err := registerForAny(ctx, tx, client.scope.EventStore, j.name); err != nil {
 			return Recorded{}, err
 		}
 		recorded, err = client.Record(ctx, record)
 	}
-	if o.ID == "" && recorded.AlreadyRecorded { // by this call, if a reply was lost
-		recorded.AlreadyRecorded = recorded.ID != ID(client.scope, j.trigger, record.IdempotencyID)
+	// A job with a random id can only be a duplicate of itself, after a lost reply, or of a job with its UniqueKey.
+	if o.ID == "" && recorded.AlreadyRecorded {
+		recorded.AlreadyRecorded = recorded.ID != ID(client.scope, j.name, record.IdempotencyID)
 	}
 	return recorded, err
 }
 
-// newRecord returns the record of a job. It makes up an id if the options have none.
+// newRecord builds the [Record] for a payload and its options. It generates a random id if the options have none.
 func (j untypedJob) newRecord(p any, o *RecordOptions) (Record, error) {
 	text, err := encodePayload(p)
 	if err != nil {
@@ -125,7 +139,7 @@ func (j untypedJob) newRecord(p any, o *RecordOptions) (Record, error) {
 		return Record{}, err
 	}
 	record := Record{
-		Trigger: j.trigger, IdempotencyID: o.ID, Payload: text, NotBefore: o.At, Delay: o.Delay,
+		Trigger: j.name, IdempotencyID: o.ID, Payload: text, NotBefore: o.At, Delay: o.Delay,
 		Priority: o.Priority, OrderKey: o.OrderKey, LimitKey: limitKey, DataSubject: o.DataSubject,
 		UniqueKey: o.UniqueKey, UntilEnded: o.UntilEnded, Replace: o.Replace, MaxDelay: o.MaxDelay,
 	}
@@ -144,20 +158,21 @@ func encodePayload(p any) ([]byte, error) {
 	return text, nil
 }
 
-// queueOfCall returns the queue of a call for the kind, after [untypedJob.checkCall]. named is the call's Scope.
+// queueOfCall returns the queue that a call for this job kind works in: named, which is the call's Scope, or else the
+// context's tenant for a kind with PerTenant, or else the default queue. Call [untypedJob.checkCall] first.
 func (j untypedJob) queueOfCall(ctx context.Context, named countersign.Scope) (countersign.Scope, error) {
-	return jobstep.QueueOfCall(ctx, j.trigger, j.options.PerTenant, named)
+	return jobstep.QueueOfCall(ctx, j.name, j.options.PerTenant, named)
 }
 
-// queueOf returns the queue that the scope of a request names.
+// queueOf returns s, or the default queue if s is zero.
 func queueOf(s countersign.Scope) countersign.Scope { return cmp.Or(s, countersign.DefaultScope()) }
 
-// checkQueue returns the first error in a scope that must be one queue.
+// checkQueue returns an error unless s is zero or names exactly one queue.
 func checkQueue(s countersign.Scope) error { return queueOf(s).Check() }
 
 var errNoQueue = &countersign.MalformedError{Field: "queue", Reason: "is nil"}
 
-// repeats is how often a request of unknown outcome is sent again.
+// repeats is how many times a request is sent again after an unknown outcome.
 const repeats = 3
 
 // A Client records work in one queue. It is safe for concurrent use.
@@ -205,7 +220,7 @@ func (c *Client) RecordAll(ctx context.Context, records ...Record) ([]Recorded, 
 	return c.send(ctx, RecordOccurrences{Scope: c.scope, Records: records})
 }
 
-// send makes a request, and repeats it while its outcome is unknown.
+// send sends a request to the store, and repeats it while its outcome is unknown, up to [repeats] times.
 func (c *Client) send(ctx context.Context, req RecordOccurrences) ([]Recorded, error) {
 	return repeat.WhileUnknown(ctx, repeats, func() ([]Recorded, error) {
 		return c.queue.RecordOccurrences(ctx, req)
@@ -217,22 +232,24 @@ func repeatWhileUnknown(ctx context.Context, send func() error) error {
 	return err
 }
 
-// registerForAny registers a trigger with a schema that accepts any payload.
-// If another process has registered it meanwhile, that schema stays.
-func registerForAny(ctx context.Context, s trigger.Store, eventStore, triggerID string) error {
-	_, err := s.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: eventStore, KeepExisting: true, Triggers: []trigger.Trigger{{ID: triggerID, Schema: []byte("true")}}})
+// registerForAny registers a job kind with a schema that accepts any payload. If another process has registered the
+// kind meanwhile, that schema stays.
+func registerForAny(ctx context.Context, s trigger.Store, eventStore, kind string) error {
+	_, err := s.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: eventStore, KeepExisting: true, Triggers: []trigger.Trigger{{ID: kind, Schema: []byte("true")}}})
 	return err
 }
 
-// A Record is work to be recorded.
+// A Record describes one job to enqueue.
 type Record struct {
 	Trigger       string
 	IdempotencyID string // your id: the same trigger and id is the same occurrence
 	Payload       []byte // one JSON value that matches the trigger's schema, at most MaxPayloadBytes
 
 	Kind      Kind      // the default is Application
-	NotBefore time.Time // when it can be claimed first; the default is at once
-	Priority  int       // higher ones are claimed first; the default is 0. Many urgent occurrences can keep all others waiting
+	NotBefore time.Time // the earliest time at which the job can be claimed; the default is at once
+	// Priority orders claims: higher ones go first, and the default is 0. Many urgent occurrences can keep all others
+	// waiting.
+	Priority int
 	// Occurrences with the same trigger and OrderKey are handled one after another, in the order of
 	// recording. Each waits until the one before is completed, quarantined or cancelled. Empty means no
 	// order.
@@ -245,19 +262,19 @@ type Record struct {
 	// that waits for its first attempt. Then the result has the id of the other one, which does not begin
 	// before this transaction has ended. Empty means no such key.
 	UniqueKey string `json:",omitzero"`
-	// Replace cancels that other occurrence instead, and records this one.
+	// Replace cancels the waiting occurrence that has the same UniqueKey, and records this one in its place.
 	Replace bool `json:",omitzero"`
 	// MaxDelay limits how long replacements postpone the work: see [RecordOptions]. It requires Replace. 0 is no limit.
 	MaxDelay time.Duration `json:",omitzero"`
 
-	// LimitKey is its key in a limit per key: see [RecordOptions].
+	// LimitKey is the job's key in a [Limit] that counts per key: see [RecordOptions].
 	LimitKey string `json:",omitzero"`
 
-	// DataSubject replaces that of the context: see [RecordOptions].
+	// DataSubject names the person whose data the job has, in place of the context's data subject: see [RecordOptions].
 	DataSubject string `json:",omitzero"`
 
-	// UntilEnded makes the record a duplicate of the latest occurrence with its UniqueKey for as long as that is waiting or in
-	// progress: see [RecordOptions].
+	// UntilEnded makes the record a duplicate of the latest occurrence with its UniqueKey for as long as that is
+	// waiting or in progress: see [RecordOptions].
 	UntilEnded bool `json:",omitzero"`
 
 	// HasRandomID is set by [Job.Record] if it has made the IdempotencyID up. The store need not look for such an id to
@@ -279,7 +296,8 @@ func (r Record) Check() error {
 	return r.check()
 }
 
-// CheckTick is Check for the tick of a schedule. A store uses it for what [Schedule].Tick returns.
+// CheckTick is like [Record.Check], but accepts the id and the Kind of a schedule's tick. A store uses it for what
+// [Schedule].Tick returns.
 func (r Record) CheckTick() error {
 	r.Kind = Application
 	return r.check()
@@ -339,9 +357,9 @@ func (r Record) checkPayload() error {
 	if err := tree.Parse(r.Payload, jsonvalue.Limits{}); err != nil {
 		return &PayloadInvalidError{Trigger: r.Trigger, IdempotencyID: r.IdempotencyID, Violations: []Violation{{Message: "it is not JSON: " + err.Error()}}}
 	}
-	const most = 100
+	const maxViolations = 100
 	var violations []Violation
-	for _, a := range tree.Ambiguities(most) {
+	for _, a := range tree.Ambiguities(maxViolations) {
 		violations = append(violations, Violation{Pointer: a.Pointer, Message: a.Reason})
 	}
 	if violations != nil {
@@ -394,8 +412,8 @@ func (r RecordOccurrences) Check() error {
 type Recorded struct {
 	ID              string
 	AlreadyRecorded bool // it was recorded before with the same payload, or another job holds its unique key
-	// Err is an [*UnknownTriggerError], an [*IDConflictError], a [*PayloadInvalidError], or an error
-	// of the record's form.
+	// Err says why the record was refused. It is an [*UnknownTriggerError], an [*IDConflictError], a
+	// [*PayloadInvalidError], or another error of [Record.Check].
 	Err error
 	// Settlement tells whether the transaction has committed. It is nil if the occurrence is
 	// already durable.
@@ -406,10 +424,11 @@ type Recorded struct {
 // false until that has committed.
 func (r Recorded) AckSafe() bool { return r.ID != "" && r.Err == nil && r.Settlement.Settled() }
 
+// idTag is hashed into every job id, so it must never change.
 const idTag = "countersign/occurrence/v1"
 
-// ID returns the id of an occurrence. It is a SHA-256 of the scope, the trigger and your own id,
-// in hexadecimal digits. So you know the id before the occurrence is recorded. The zero scope is [countersign.DefaultScope].
+// ID returns the id of an occurrence. It is a SHA-256 of the scope, the trigger and your own id, in hexadecimal digits.
+// So you know the id before the occurrence is recorded. The zero scope is [countersign.DefaultScope].
 func ID(scope countersign.Scope, trigger, idempotencyID string) string {
 	scope = queueOf(scope)
 	kind := "namespace"

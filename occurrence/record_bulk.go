@@ -90,14 +90,14 @@ func (c *Client) recordInParts(ctx context.Context, records []Record) ([]Recorde
 // loadSchema returns the newest schema of the kind, which it registers if it is new. The store checks each record by itself, and would
 // keep the valid neighbours of an invalid one. The result is nil if there is nothing to check, or if a server does not show the schema.
 func (j untypedJob) loadSchema(ctx context.Context, db Recorder, eventStore string) (*jsonschema.Schema, error) {
-	revisions, err := db.ReadTriggers(ctx, trigger.ReadTriggers{EventStore: eventStore, ID: j.trigger})
+	revisions, err := db.ReadTriggers(ctx, trigger.ReadTriggers{EventStore: eventStore, ID: j.name})
 	switch {
 	case errors.Is(err, countersign.ErrRefused):
 		return nil, nil //nolint:nilnil // the records get the error if it concerns them too
 	case err != nil:
 		return nil, err
 	case len(revisions) == 0:
-		return nil, registerForAny(ctx, db, eventStore, j.trigger)
+		return nil, registerForAny(ctx, db, eventStore, j.name)
 	}
 	return jsonschema.Compile(revisions[len(revisions)-1].Schema)
 }

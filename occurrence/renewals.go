@@ -63,7 +63,8 @@ func (t *task) pauseRenewals(ctx context.Context) (resume func(), err error) {
 	}, nil
 }
 
-// inJobTx runs a transaction that locks the job in the end.
+// inJobTx runs a handler's transaction that locks the job's row at its end. If a renewal of the lease makes it fail, it
+// runs again with the renewals paused.
 func inJobTx[Tx once.Tx](ctx context.Context, db once.Database[Tx], job Claimed, body func(ctx context.Context, tx Tx) error) error {
 	ctx = runner.ForHandler(ctx)
 	t := taskOf(ctx)

@@ -62,8 +62,8 @@ func (w *Worker) definitions() (map[string]Definition, error) {
 }
 
 const (
-	greatestLimit = 1_000_000
-	longestPeriod = 366 * 24 * time.Hour
+	maxLimit  = 1_000_000
+	maxPeriod = 366 * 24 * time.Hour
 )
 
 func (d Definition) check(trigger string) error {
@@ -80,15 +80,15 @@ func (d Definition) check(trigger string) error {
 
 func checkLimits(attempts, liveLeases int, rate RateLimit) error {
 	switch {
-	case attempts < 0 || attempts > greatestLimit:
+	case attempts < 0 || attempts > maxLimit:
 		return &countersign.MalformedError{Field: "attempt limit", Reason: "is not between 0 and 1000000"}
-	case liveLeases < 0 || liveLeases > greatestLimit:
+	case liveLeases < 0 || liveLeases > maxLimit:
 		return &countersign.MalformedError{Field: "limit of live leases", Reason: "is not between 0 and 1000000"}
 	case rate == RateLimit{}:
 		return nil
-	case rate.Count < 1 || rate.Count > greatestLimit:
+	case rate.Count < 1 || rate.Count > maxLimit:
 		return &countersign.MalformedError{Field: "rate limit's count", Reason: "is not between 1 and 1000000"}
-	case rate.Period < time.Millisecond || rate.Period > longestPeriod:
+	case rate.Period < time.Millisecond || rate.Period > maxPeriod:
 		return &countersign.MalformedError{Field: "rate limit's period", Reason: "is not between a millisecond and 366 days"}
 	case rate.Burst < 0 || rate.Burst > rate.Count:
 		return &countersign.MalformedError{Field: "rate limit's burst", Reason: "is not between 0 and its count"}
@@ -123,11 +123,11 @@ func (j untypedJob) configure(ctx context.Context, db Configurer, req ConfigureT
 	if err := j.checkCall(ctx, db); err != nil {
 		return err
 	}
-	if req.Trigger != "" && req.Trigger != j.trigger {
-		reason := fmt.Sprintf("names the trigger %.80q instead of %.80q", req.Trigger, j.trigger)
+	if req.Trigger != "" && req.Trigger != j.name {
+		reason := fmt.Sprintf("names the trigger %.80q instead of %.80q", req.Trigger, j.name)
 		return &countersign.MalformedError{Field: "request", Reason: reason}
 	}
-	req.Trigger = j.trigger
+	req.Trigger = j.name
 	if req.Scope, err = j.queueOfCall(ctx, req.Scope); err != nil {
 		return err
 	}

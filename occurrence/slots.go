@@ -44,13 +44,14 @@ const (
 	stalledWarningPause = 10 * time.Minute
 )
 
-// slotCounts count the handlers that a run is running. run.mu guards them.
+// slotCounts has the number of a run's slots, and how many of them running handlers hold. run.mu guards it.
 type slotCounts struct {
-	total, reserved, spareLimit int // how many there can be: in all, only as spare jobs, and as spare jobs
-	ordinary, spare             int // how many there are
+	total, reserved, spareLimit int // all slots; those only for spare jobs; the maximum of spare jobs
+	ordinary, spare             int // the slots that ordinary and spare jobs hold now
 }
 
-// newSlotCounts returns the slots of a worker with so many kinds, and with the concurrency in its options.
+// newSlotCounts divides a worker's slots into ordinary and spare ones. kinds is the number of its job kinds, and
+// concurrency is that of its options, where 0 is the default.
 func newSlotCounts(kinds, concurrency int) slotCounts {
 	switch {
 	case concurrency == 0:
@@ -62,7 +63,7 @@ func newSlotCounts(kinds, concurrency int) slotCounts {
 	return slotCounts{total: concurrency, reserved: reserved, spareLimit: maxSpare}
 }
 
-// add counts a task that takes its slot, or with -1 one that leaves it.
+// add changes the count for the task's sort of slot: n is 1 when the task takes its slot, and -1 when it frees it.
 func (s *slotCounts) add(t *task, n int) {
 	if t.isSpare {
 		s.spare += n
@@ -73,26 +74,27 @@ func (s *slotCounts) add(t *task, n int) {
 
 func (s *slotCounts) freeOrdinary() int { return s.total - s.ordinary - max(s.spare, s.reserved) }
 
-// spareClaims has the state of the steps above. Only the goroutine that claims uses it.
+// spareClaims schedules the claims that fill spare slots with the job kinds that a backlog keeps out. Only the
+// goroutine that claims uses it.
 type spareClaims struct {
-	dueAt      time.Time // zero unless the worker is behind
-	restsUntil time.Time // while ordinary slots are free
+	dueAt      time.Time // when the next spare claim is due; zero unless the worker is behind
+	restsUntil time.Time // until then, no spare claim is sent while ordinary slots are free
 	tokenAt    time.Time // when a rate limit allows a job that a spare claim has left; zero if none waits for one
 	served     []string  // the kinds of the last claim, if that was an ordinary one and has left due jobs
-	passed     []string  // the kinds that step 3 leaves out
+	passed     []string  // the kinds of spare claims that have left due jobs; the next one skips them
 
-	askedAt, warnedAt time.Time // of [run.warnIfShutOut]
+	askedAt, warnedAt time.Time // when [run.warnIfShutOut] last asked the store, and last warned
 }
 
-// fallBehind begins the pause of step 1, unless the worker is behind already.
+// fallBehind schedules the first spare claim after [sparePause], unless one is scheduled already.
 func (c *spareClaims) fallBehind() {
 	if c.dueAt.IsZero() {
 		c.dueAt = time.Now().Add(sparePause)
 	}
 }
 
-// afterOrdinaryClaim notes whether the worker is behind. Rivals can cut a claim short, so one that seems to have left
-// nothing does not begin the pause again.
+// afterOrdinaryClaim records whether an ordinary claim has left due jobs, and so whether spare claims are needed. Other
+// workers can cut a claim short, so one that seems to have left nothing does not reset the schedule at once.
 func (c *spareClaims) afterOrdinaryClaim(claimed []*task, hasMore bool) {
 	c.served = c.served[:0]
 	if hasMore {
@@ -176,7 +178,7 @@ func (r *run) planSpareClaim() (req ClaimOccurrences, shutOut []string) {
 	defer r.mu.Unlock()
 	c, s := &r.spareClaims, &r.slots
 	isOrdinaryNext := s.freeOrdinary() > 0 && (len(c.served) == 0 || time.Now().Before(c.restsUntil))
-	if isOrdinaryNext || len(r.tasks) >= mostSettled+r.o.Concurrency {
+	if isOrdinaryNext || len(r.tasks) >= maxUnsettled+r.o.Concurrency {
 		return req, nil
 	}
 	held := r.runningByKind()
@@ -186,8 +188,8 @@ func (r *run) planSpareClaim() (req ClaimOccurrences, shutOut []string) {
 	holdingFewer := func(kinds []string, slots int) []string {
 		return slices.DeleteFunc(slices.Clone(kinds), func(kind string) bool { return held[kind] >= slots })
 	}
-	room := min(s.spareLimit-s.spare, max(s.reserved-s.spare, 0)+max(r.claimableSlots(), 0))
-	if room <= 0 {
+	free := min(s.spareLimit-s.spare, max(s.reserved-s.spare, 0)+max(r.claimableSlots(), 0))
+	if free <= 0 {
 		if time.Since(r.lastStart) < stalledAfter {
 			return req, nil
 		}
@@ -195,8 +197,8 @@ func (r *run) planSpareClaim() (req ClaimOccurrences, shutOut []string) {
 	}
 	req = r.claim
 	req.Wait = 0
-	if req.Max = room - min(len(holdingFewer(kinds, 1)), maxKept); req.Max <= 0 {
-		req.Max, kinds = 1, holdingFewer(kinds, room)
+	if req.Max = free - min(len(holdingFewer(kinds, 1)), maxKept); req.Max <= 0 {
+		req.Max, kinds = 1, holdingFewer(kinds, free)
 	}
 	req.Triggers = slices.DeleteFunc(kinds, func(kind string) bool { return slices.Contains(c.passed, kind) })
 	s.spare += req.Max
@@ -222,7 +224,7 @@ func (r *run) sendSpareClaim(ctx context.Context, req ClaimOccurrences) (err err
 	return err
 }
 
-// runningByKind counts the running handlers of each kind. It needs r.mu.
+// runningByKind counts the running handlers of each kind. The caller holds r.mu.
 func (r *run) runningByKind() map[string]int {
 	held := map[string]int{}
 	for t := range r.tasks {
@@ -233,8 +235,8 @@ func (r *run) runningByKind() map[string]int {
 	return held
 }
 
-// warnIfShutOut names the kind that holds most slots, if some kinds have jobs that could start. If the store can't tell
-// that, as a remote one, it assumes so.
+// warnIfShutOut logs the job kind that holds most slots, if the kinds in shutOut have jobs that could start. If the
+// store can't tell that, as a remote one can't, it assumes that they have.
 func (r *run) warnIfShutOut(ctx context.Context, shutOut []string) {
 	c := &r.spareClaims
 	if len(shutOut) == 0 || time.Since(c.warnedAt) < stalledWarningPause || time.Since(c.askedAt) < stalledAfter {

@@ -19,6 +19,16 @@ import (
 	"github.com/countersign/countersign/internal/untyped"
 )
 
+// Handling a message takes one transaction, with these steps:
+//
+//  1. Lock the message, and read its record. If there is one, skip to step 4.
+//  2. Run the handler. If it fails, roll back. If it refuses the message, roll back, and store the refusal in a second
+//     transaction.
+//  3. Store the handler's answer, and commit it together with the handler's rows.
+//  4. Decode the record's answer for the caller, so that the first delivery and all later ones get the same value.
+//
+// After a commit with an unknown outcome, [Do] begins again, and step 1 finds out whether that commit has succeeded.
+
 // A Message is what a handler is asked to handle.
 type Message struct {
 	// Handler names the handler, as in "reserve-stock". It is part of the identity, so
@@ -44,9 +54,9 @@ type Message struct {
 	// as the latest publication.
 	PublishedAt time.Time
 
-	// PublishedNow is for messages that have no such time, like HTTP requests. Each delivery counts as published when it comes. So old
-	// answers can be deleted, and a delivery that comes after that is handled like a new message. Repetitions don't prolong the
-	// life of the answer.
+	// PublishedNow is for messages that have no time of publication, like HTTP requests. Each delivery counts as
+	// published when it arrives. So old answers can be deleted, and a delivery that comes after that is handled like a
+	// new message. Repetitions don't prolong the life of the answer.
 	PublishedNow bool
 }
 
@@ -96,14 +106,15 @@ func Do[Answer any, T Tx](ctx context.Context, db Database[T], m Message, handle
 	return answer, err
 }
 
-// A handler is a user's function that returns a pointer to its answer.
+// A handler is the user's function of [Do] without its type parameters. It returns a pointer to its answer.
 type handler func(ctx context.Context, tx Tx) (answer any, err error)
 
-// repeats is how often a message of unknown outcome is handled again.
+// repeats is how many times a message is handled again after a commit with an unknown outcome.
 const repeats = 6
 
-// do does the work of [Do], which is compiled again for each type of answer: see package [untyped]. store is the user's database, from
-// which db was made. answer points to a zero value, which stays zero after an error.
+// do implements [Do] without generics, because Do is compiled again for each type of answer: see package [untyped].
+// store is the user's database, which db wraps. answer points to a zero value that receives the decoded answer, and
+// stays zero after an error.
 func do(ctx context.Context, db Database[Tx], store any, m Message, handle handler, answer any) (err error) {
 	if err := checkUsage(m.Handler, ctx != nil, db != nil, handle != nil); err != nil {
 		return err
@@ -115,7 +126,7 @@ func do(ctx context.Context, db Database[Tx], store any, m Message, handle handl
 	ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.MessageSubject, m.Handler, m.ID))
 	ctx, end := telemetry.Begin(ctx, telemetry.Of(store), countersign.Operation{Name: countersign.HandleMessage, Kind: m.Handler, ID: m.ID})
 	handled := false
-	err = telemetry.ErrNotReturned // after a panic
+	err = telemetry.ErrNotReturned // what telemetry gets if the handler panics
 	defer func() { end(!handled, err) }()
 	record, err := repeat.WhileUnknown(ctx, repeats, func() (*Record, error) {
 		return handleOnce(ctx, db, key, func(ctx context.Context, tx Tx) ([]byte, error) {
@@ -148,6 +159,8 @@ func do(ctx context.Context, db Database[Tx], store any, m Message, handle handl
 	return nil
 }
 
+// checkUsage returns a [*UsageError] if the handler's name is invalid, or if an argument is missing. Each flag says
+// that its argument is not nil.
 func checkUsage(handler string, context, database, function bool) error {
 	var reason string
 	switch err := countersign.CheckIdentity("handler's name", handler); {
@@ -165,16 +178,17 @@ func checkUsage(handler string, context, database, function bool) error {
 	return &UsageError{Reason: reason}
 }
 
-// handleOnce returns the record that the message has in the end.
+// handleOnce runs the handler unless the message has a record already, and returns the stored record. If the handler
+// refuses the message, it stores that refusal in a second transaction.
 func handleOnce(ctx context.Context, db Database[Tx], key Key, handle func(ctx context.Context, tx Tx) ([]byte, error)) (*Record, error) {
-	var label datasubject.Label // as the last run has left it
+	var label datasubject.Label // the data subject that the handler's last run has named
 	record, err := recordOnce(ctx, db, key, func(ctx context.Context, tx Tx) (Record, error) {
 		answer, err := handle(ctx, tx)
 		label = datasubject.Of(ctx)
 		return Record{Key: key, Answer: answer}, err
 	})
 	failed, ok := errors.AsType[*handlerFailed](err)
-	if !ok && errors.Is(err, countersign.ErrMalformed) { // the message was checked before
+	if !ok && errors.Is(err, countersign.ErrMalformed) { // the message is valid, so the caller is at fault
 		return nil, &UsageError{Reason: err.Error()}
 	}
 	if !ok {
@@ -190,15 +204,15 @@ func handleOnce(ctx context.Context, db Database[Tx], key Key, handle func(ctx c
 	})
 }
 
-// handlerFailed marks an error as the handler's on its way through the database.
+// handlerFailed wraps an error of the handler, so that it can be told from the database's errors after the rollback.
 type handlerFailed struct{ err error }
 
 func (e *handlerFailed) Error() string { return e.err.Error() }
 
 func (e *handlerFailed) Unwrap() error { return e.err }
 
-// recordOnce returns the message's record. If there is none, newRecord makes it in
-// the same transaction.
+// recordOnce locks a message in a new transaction, and returns its stored record. If there is none, it calls newRecord
+// and stores the result in the same transaction.
 func recordOnce(ctx context.Context, db Database[Tx], key Key, newRecord func(ctx context.Context, tx Tx) (Record, error)) (*Record, error) {
 	var record *Record
 	err := db.InTx(runner.ForHandler(ctx), func(ctx context.Context, tx Tx) error {
@@ -220,7 +234,8 @@ func recordOnce(ctx context.Context, db Database[Tx], key Key, newRecord func(ct
 	return record, nil
 }
 
-// encode returns the answer behind a pointer as JSON, if it can be stored and read back.
+// encode returns the JSON of the value that answer points to. It fails if that JSON is too large, or can't be decoded
+// into the same type again.
 func encode(answer any) ([]byte, error) {
 	text, err := json.Marshal(answer)
 	if err == nil {

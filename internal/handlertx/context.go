@@ -8,34 +8,35 @@ import (
 // A Caller says on whose behalf a transaction or a request runs. It is a context value, because it has to cross a
 // user's handler and a user's InTx on its way from a runner to the store.
 type Caller struct {
-	// IsHandler says that the library begins the transaction for one message or job. A sharded store then takes no
+	// IsHandler says that the transaction handles one message or job for the library. A sharded store then skips the
 	// snapshot of all shards, whose cost would grow with their number.
 	IsHandler bool
 	// IsLeased says that another process may take the work over after the context's deadline, so a server may end the
 	// transaction then.
 	IsLeased bool
-	// ReadsAhead says that a read precedes the handler, but not in a run that follows the handler's error. So such a run
-	// can begin with the handler's SET TRANSACTION.
+	// ReadsAhead says that the transaction reads before it calls the handler, except when it is repeated after the
+	// handler's error. Such a repeat can therefore begin with the handler's SET TRANSACTION.
 	ReadsAhead bool
-	// Endings learns whether a handler has called Commit or Rollback on the handle of its transaction.
+	// Endings records whether the handler has called Commit or Rollback on the handle of its transaction.
 	Endings *Endings
-	// IsLastRun reports whether the running handler can't be repeated. Its requests then make no guess that another run
-	// would correct.
+	// IsLastRun reports whether the running handler can't be repeated. Its requests then skip optimistic shortcuts,
+	// which need another run if they guess wrong.
 	IsLastRun func() bool
-	// Waits learns whether the handler's requests have waited in vain for the store. It is nil unless a runner calls.
+	// Waits records whether the handler's requests have timed out waiting for the store. It is nil unless a runner has
+	// called the handler.
 	Waits *Waits
 }
 
-// Waits is what a store has noted about the requests of one call of a handler: see runner.Starvation.
+// Waits records how the requests of one call of a handler have waited for the store: see runner.Starvation.
 type Waits struct {
-	InVain    atomic.Bool // a request has waited in vain for a connection or the write lock
+	InVain    atomic.Bool // a request has timed out waiting for a connection or the write lock
 	ForItself atomic.Bool // the handler itself held that lock
 	ByOthers  atomic.Bool // another request has waited for that lock while the handler held it
 }
 
 type callerKey struct{}
 
-// A callerContext contains its value, so that it takes one allocation.
+// A callerContext is a context with a [Caller]. It holds the Caller by value, so that both take one allocation.
 type callerContext struct {
 	context.Context
 	caller Caller
@@ -49,7 +50,7 @@ func (c *callerContext) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// WithCaller returns a context that has the caller of ctx, as change leaves it.
+// WithCaller returns a context with a copy of the [Caller] of ctx, which change has modified.
 func WithCaller(ctx context.Context, change func(*Caller)) context.Context {
 	changed := &callerContext{Context: ctx, caller: CallerOf(ctx)}
 	change(&changed.caller)
@@ -64,15 +65,17 @@ func CallerOf(ctx context.Context) Caller {
 	return Caller{}
 }
 
-// A bodyContext ends with the context of the caller who has begun a transaction, and has the values that the driver has added.
+// A bodyContext is the context of a transaction's body. It ends with the context of the transaction's caller, and also
+// has the values that the driver has added.
 type bodyContext struct {
 	context.Context
 	ofDriver context.Context
 	database any
 }
 
-// Enter returns the context for the body of a transaction. ofDriver is the one that the driver has made of the caller's, which may
-// never end. database is a pointer that identifies the database.
+// Enter returns the context for the body of a transaction. It ends with ofCaller, and has the values of ofDriver, which
+// the driver has derived from ofCaller and which may never end. database is a pointer that identifies the database for
+// [IsInside].
 func Enter(ofCaller, ofDriver context.Context, database any) context.Context {
 	return &bodyContext{Context: ofCaller, ofDriver: context.WithoutCancel(ofDriver), database: database}
 }
@@ -90,11 +93,11 @@ func (c *bodyContext) Value(key any) any {
 	if value := c.ofDriver.Value(key); value != nil {
 		return value
 	}
-	return c.Context.Value(key) // package context finds the cause of the end in this way
+	return c.Context.Value(key) // context.Cause needs this to find the caller's cause
 }
 
-// Endings notes that a handler has called Commit or Rollback on a handle that ignores them, as tx.PGX does.
-// It is safe for concurrent use, and a nil *Endings notes nothing.
+// Endings records that a handler has called Commit or Rollback on a handle that ignores them, as tx.PGX does. It is
+// safe for concurrent use, and a nil *Endings records nothing.
 //
 // It is part of the [Caller], because a user's wrapper of the transaction would hide a method.
 type Endings struct {
@@ -108,10 +111,10 @@ const (
 	rollback
 )
 
-// NoteCommit notes a call of Commit.
-func (e *Endings) NoteCommit() { e.note(commit) }
+// NoteCommit records that the handler has called Commit.
+func (e *Endings) NoteCommit() { e.recordFirst(commit) }
 
-// NoteRollback notes a call of Rollback.
+// NoteRollback records that the handler has called Rollback, after it has run the function of [Endings.BeforeRollback].
 func (e *Endings) NoteRollback() {
 	if e == nil {
 		return
@@ -119,23 +122,23 @@ func (e *Endings) NoteRollback() {
 	if before := e.beforeRollback.Load(); before != nil {
 		(*before)()
 	}
-	e.note(rollback)
+	e.recordFirst(rollback)
 }
 
-// BeforeRollback has f called before each Rollback is noted, until [Endings.Forget].
+// BeforeRollback sets a function that runs whenever the handler calls Rollback, until [Endings.Forget].
 func (e *Endings) BeforeRollback(f func()) {
 	if e != nil {
 		e.beforeRollback.Store(&f)
 	}
 }
 
-func (e *Endings) note(call int32) {
+func (e *Endings) recordFirst(call int32) {
 	if e != nil {
-		e.first.CompareAndSwap(none, call) // the first call would have ended an ordinary transaction
+		e.first.CompareAndSwap(none, call) // only the first call counts: it would have ended an ordinary transaction
 	}
 }
 
-// Forget is called before the handler runs again.
+// Forget clears the recorded call and the function of BeforeRollback. Call it before the handler runs again.
 func (e *Endings) Forget() {
 	e.first.Store(none)
 	e.beforeRollback.Store(nil)

@@ -67,14 +67,14 @@ func (h *Host) isExclusive() bool {
 	return h.state(time.Now(), 0).IsExclusive()
 }
 
-// leave frees the place of a job that was not started.
+// leave frees the slot of a job that was not started.
 func (h *Host) leave(risk isolation.Risk) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.running[risk]--
 }
 
-// finish frees the place of a job that has run.
+// finish frees the slot of a job that has run.
 func (h *Host) finish(risk isolation.Risk) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -88,7 +88,7 @@ func (h *Host) finish(risk isolation.Risk) {
 	}
 }
 
-// Admit reserves a place for a job, unless it may not run beside the others now. A job that must
+// Admit reserves a slot for a job, unless it may not run beside the others now. A job that must
 // run alone waits for ordinary ones only as long as patience.
 func (l *Link) Admit(job Job, risk isolation.Risk, patience time.Duration) bool {
 	if l == nil {
@@ -106,7 +106,7 @@ func (l *Link) Admit(job Job, risk isolation.Risk, patience time.Duration) bool 
 	return true
 }
 
-// Withdraw frees the places of admitted jobs that were not started, except for those to keep.
+// Withdraw frees the slots of admitted jobs that were not started, except for those to keep.
 func (l *Link) Withdraw(keep map[Job]bool) {
 	if l == nil {
 		return
@@ -121,7 +121,7 @@ func (l *Link) Withdraw(keep map[Job]bool) {
 	}
 }
 
-// Start takes over the place of a claimed job. Call done when its outcome is stored.
+// Start takes over the slot of a claimed job. Call done when its outcome is stored.
 func (l *Link) Start(job Job) (done func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -19,7 +19,7 @@ type Intake interface {
 	// do.
 	IsNeeded() bool
 	// Promise returns how many jobs the current poll may lease, which can be 0. It keeps their slots free.
-	Promise(most int) int
+	Promise(wanted int) int
 	// NoteEmptyPoll follows a poll that has leased nothing. isIdle says that no job was there to take.
 	NoteEmptyPoll(isIdle bool)
 }

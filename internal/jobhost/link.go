@@ -1,7 +1,10 @@
-// Package jobhost has what a worker and the store of its process tell each other outside of
-// requests: which jobs are running here, which of them were cancelled, which due jobs are left, and whom a pause would hold up.
+// Package jobhost has what a worker and the store of its process tell each other outside of requests: which jobs are
+// running here, which of them were cancelled, which due jobs are left, and which jobs a pause of the worker would hold
+// up.
 //
-// Each claim of the worker has its [Link]. A store that ignores the link loses only these services.
+// Each claim carries the worker's [Link]. Before the claim, the worker sets its [Slots] there. During the claim, the
+// store connects to the link, and leaves a [Report] and functions that the worker can call later. A store that ignores
+// the link loses only these services.
 package jobhost
 
 import (
@@ -15,31 +18,33 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
-// A Link connects one run of a worker with its store. A nil Link admits every job.
+// A Link carries information between one run of a worker and its store, alongside the claims. A nil Link admits every
+// job.
 type Link struct {
 	connected func(Cancellations)
-	host      atomic.Pointer[Host] // nil before the first claim
-	observer  bool
-	start     func(func(ctx context.Context)) // nil unless the link is that of a run
+	host      atomic.Pointer[Host]            // nil before the first claim
+	observer  bool                            // the link only reports cancellations: see [NewObserver]
+	start     func(func(ctx context.Context)) // starts a goroutine of the run; nil unless SetRun was called
 	isStopped atomic.Bool                     // the worker claims no more
 
 	mu       sync.Mutex
-	admitted map[Job]isolation.Risk // by the current claim, and not started yet
-	backlogs Backlogs               // of the last claim, or nil
-	leases   Leases                 // of the last claim
-	guards   []Guard                // of the current claim
-	report   *Report                // of the current claim, or nil
-	slots    Slots                  // of the current claim
-	hurry    Listen                 // of the last claim, or nil
+	admitted map[Job]isolation.Risk // the jobs that the current claim has admitted, and that have not started
+	backlogs Backlogs               // finds the due jobs that the last claim has left; can be nil
+	leases   Leases                 // finds the leases of the last claim's worker
+	guards   []Guard                // let remote stores stop the handlers of the current claim
+	report   *Report                // the store's report on the current claim, or nil
+	slots    Slots                  // the worker's capacity during the current claim
+	hurry    Listen                 // listens for jobs that must end the worker's pause; can be nil
 }
 
-// A Job identifies an occurrence.
+// A Job identifies a job by its queue and its number.
 type Job struct {
 	Scope  countersign.Scope
 	Number uint64
 }
 
-// NewLink returns a link. connected is called once, at the beginning of the first claim.
+// NewLink returns the link for one run of a worker. connected is called once, at the start of the first claim, with the
+// store's source of cancellations.
 func NewLink(connected func(Cancellations)) *Link {
 	return &Link{connected: connected, admitted: map[Job]isolation.Risk{}}
 }
@@ -49,8 +54,8 @@ func NewObserver(connected func(Cancellations)) *Link {
 	return &Link{connected: connected, observer: true}
 }
 
-// Connect is called by a store for each claim, and returns the link to use for it. That is nil if l is nil
-// or an observer, or if a wrapper has connected it to another store.
+// Connect attaches the link to a store's host. The store calls it for each claim, and uses the returned link for that
+// claim. The result is nil if l is nil or an observer, or if a wrapper has connected it to another store.
 func (l *Link) Connect(host *Host, cancellations Cancellations) *Link {
 	if l == nil {
 		return nil
@@ -64,26 +69,27 @@ func (l *Link) Connect(host *Host, cancellations Cancellations) *Link {
 	return l
 }
 
-// Slots say how many jobs a worker can run. The zero value says nothing.
+// Slots tell a store how many jobs the claiming worker can run. The zero value means that this is unknown.
 type Slots struct {
 	// Total is the worker's concurrency.
 	Total int
-	// Free returns how many jobs the worker could start now. The store may return so many, because slots become free
-	// while a claim waits. It is nil if a wrapper has seen the request, and may rely on its Max.
+	// Free returns how many jobs the worker could start now. The store may lease that many even beyond the claim's Max,
+	// because slots become free while a claim waits. It is nil if a wrapper has seen the request, and may rely on its
+	// Max.
 	Free func() int
-	// Intake is nil unless the worker takes jobs as they are recorded. They can fill the slots that the claim has asked
-	// for.
+	// Intake lets the store lease jobs to the worker when they are enqueued, or is nil. Such jobs can fill the slots
+	// that the claim has asked for.
 	Intake Intake
 }
 
-// SetSlots is called by a worker before a claim.
+// SetSlots tells the store the worker's capacity. The worker calls it before a claim.
 func (l *Link) SetSlots(s Slots) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.slots = s
 }
 
-// Slots returns those of the current claim.
+// Slots returns the worker's capacity during the current claim, or the zero value for a nil link.
 func (l *Link) Slots() Slots {
 	if l == nil {
 		return Slots{}
@@ -93,35 +99,40 @@ func (l *Link) Slots() Slots {
 	return l.slots
 }
 
-// A Limit is something in a queue that a running job can keep from others: the places of its trigger, or its order key. Only one of
-// these two fields is set, because a job shares its order key with its compensation, which has another trigger.
+// A Limit names something in a queue that a running job can keep from others: the slots of its kind, or its order key.
+// Only one of Trigger and OrderKey is set, because a job shares its order key with its compensation, which has another
+// kind.
 type Limit struct {
 	Scope    countersign.Scope
 	Trigger  string
 	OrderKey string
 }
 
-// NamedLimits stands for all named limits and their keys. Any job that has one can free a place there.
+// NamedLimits is the [Limit] that stands for all named limits and their keys together. Any job with a named limit can
+// free a slot in it.
 var NamedLimits = Limit{}
 
-// A Report is what a claim that has leased jobs knows besides them. It tells a busy worker whom a pause would hold up.
+// A Report is what the store has learnt during a claim, besides the leased jobs. A busy worker uses it to decide
+// whether a pause would hold up other jobs.
 type Report struct {
-	// Leases is how many jobs the claim has leased. If the worker gets another number, a wrapper has added or kept some.
+	// Leases is how many jobs the claim has leased. If the worker gets another number, a wrapper has added or kept
+	// some.
 	Leases int
-	// Now is the store's time of the leases.
+	// Now is when the jobs were leased, by the store's clock.
 	Now time.Time
 	// HasMore says that another claim could get further jobs at once.
 	HasMore bool
 	// UntilToken is how long it takes until a rate limit lets a due job begin, or 0 if none waits for one.
 	UntilToken time.Duration
-	// Full has the triggers that were found without room, the order keys for which due jobs wait, and NamedLimits if one of them is full.
+	// Full has the limits that keep due jobs waiting: the kinds without a free slot, the order keys that such jobs
+	// need, and NamedLimits if any named limit is full.
 	Full map[Limit]bool
-	// Fragile has the leased jobs for which a crash costs more than another run: they are in their last attempt, run apart from
-	// others, or compensate for a job.
+	// Fragile has the leased jobs for which a crash costs more than another run: they are in their last attempt, run
+	// isolated from others, or compensate for a job.
 	Fragile map[Job]bool
 }
 
-// SetReport is called by a store for each claim that has leased jobs.
+// SetReport leaves a report for the worker. The store calls it for each claim that has leased jobs.
 func (l *Link) SetReport(r *Report) {
 	if l == nil {
 		return
@@ -131,7 +142,8 @@ func (l *Link) SetReport(r *Report) {
 	l.report = r
 }
 
-// TakeReport returns the report of the claim that has just returned, and forgets it. It is nil if the store has ignored the link.
+// TakeReport returns the report of the claim that has just returned, and forgets it. It is nil if the store has ignored
+// the link.
 func (l *Link) TakeReport() *Report {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -140,10 +152,12 @@ func (l *Link) TakeReport() *Report {
 	return r
 }
 
-// A Listen returns a channel that the next notice closes. Call leave when you stop waiting.
+// A Listen subscribes to a notification, and returns a channel that the next one closes. Call leave when you stop
+// waiting.
 type Listen func() (woken <-chan struct{}, leave func())
 
-// OfferHurry is called by a store for each claim. The notice says that a job has become due on which others wait.
+// OfferHurry gives the worker a way to learn that a job which others wait for has become due, so that it ends its
+// pause. The store calls it for each claim.
 func (l *Link) OfferHurry(listen Listen) {
 	if l == nil {
 		return
@@ -153,7 +167,8 @@ func (l *Link) OfferHurry(listen Listen) {
 	l.hurry = listen
 }
 
-// ListenForHurry is the [Listen] that the store has offered. Without one, the channel is nil.
+// ListenForHurry returns a channel that is closed when a job which others wait for becomes due. The channel is nil if
+// the store has not called [Link.OfferHurry].
 func (l *Link) ListenForHurry() (woken <-chan struct{}, leave func()) {
 	l.mu.Lock()
 	listen := l.hurry
@@ -164,7 +179,7 @@ func (l *Link) ListenForHurry() (woken <-chan struct{}, leave func()) {
 	return listen()
 }
 
-// A Lease is one claim of a job that was not settled. Its time may be over.
+// A Lease identifies a claim of a job that has not been settled. It may have expired.
 type Lease struct {
 	Scope  countersign.Scope // the job's queue
 	ID     string
@@ -173,13 +188,14 @@ type Lease struct {
 	Number uint64
 }
 
-// Leases reads what a store has leased to the worker of a claim, in the scope of that claim.
+// Leases finds the jobs that a store has leased to the worker of a claim, within that claim's scope.
 type Leases struct {
-	Worker string // as the store has got the name
+	Worker string // the worker's name as the store has received it, which a wrapper may have changed
 	Find   func(ctx context.Context) ([]Lease, error)
 }
 
-// OfferLeases is called by a store for each claim, before that can lease anything.
+// OfferLeases gives the worker a way to find its leases if a claim's reply is lost. The store calls it for each claim,
+// before it leases anything.
 func (l *Link) OfferLeases(leases Leases) {
 	if l == nil {
 		return
@@ -189,7 +205,7 @@ func (l *Link) OfferLeases(leases Leases) {
 	l.leases = leases
 }
 
-// Leases returns what the store has offered last. It is zero if the store has ignored the link.
+// Leases returns the value of the latest [Link.OfferLeases]. It is zero if the store has ignored the link.
 func (l *Link) Leases() Leases {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -202,15 +218,15 @@ type Cancellations interface {
 	// not use the database. Call leave when you stop waiting.
 	Listen() (woken <-chan struct{}, leave func())
 	// Find returns the cancelled jobs that the worker has not given back, and how long to wait
-	// before looking again.
+	// before the next call.
 	Find(ctx context.Context) ([]Job, time.Duration, error)
 }
 
-// cancelPoll is how often a worker looks for cancelled jobs without a notice, at most. It does not
-// look for jobs that are younger, so short jobs cost no reads.
+// cancelPoll is the minimum time between two polls for cancelled jobs, unless a notification comes. No poll is made for
+// jobs that are younger than this, so short jobs cost no reads.
 const cancelPoll = 250 * time.Millisecond
 
-// findTimeout is how long the database has for one look.
+// findTimeout is the timeout of one poll for cancelled jobs.
 const findTimeout = 5 * time.Second
 
 // A Watcher stops the handlers of cancelled jobs.
@@ -220,11 +236,12 @@ type Watcher struct {
 	Started <-chan struct{}
 	// HasHandlerOfAge reports whether a handler runs whose job was claimed at least so long ago.
 	HasHandlerOfAge func(age time.Duration) bool
-	// Stop gets the result of each look.
+	// Stop is called with the cancelled jobs that each poll has found.
 	Stop func(cancelled []Job)
 }
 
-// Listen begins to listen for notices. The caller must run watch, which returns when ctx has ended.
+// Listen subscribes to notifications of cancelled jobs, and returns the watcher's loop. The caller must run watch,
+// which returns when ctx has ended.
 func (w Watcher) Listen(ctx context.Context) (watch func()) {
 	woken, leave := w.Source.Listen()
 	return func() {
@@ -248,7 +265,7 @@ func (w Watcher) Listen(ctx context.Context) (watch func()) {
 			}
 			pause := cancelPoll
 			if w.HasHandlerOfAge(age) {
-				pause = max(pause, w.look(ctx))
+				pause = max(pause, w.stopCancelled(ctx))
 			}
 			poll = nil
 			if w.HasHandlerOfAge(0) {
@@ -258,8 +275,8 @@ func (w Watcher) Listen(ctx context.Context) (watch func()) {
 	}
 }
 
-// look looks for cancelled jobs once, and returns when to look again.
-func (w Watcher) look(ctx context.Context) time.Duration {
+// stopCancelled polls once for cancelled jobs, and stops their handlers. It returns the pause until the next poll.
+func (w Watcher) stopCancelled(ctx context.Context) time.Duration {
 	ctx, cancel := context.WithTimeout(ctx, findTimeout)
 	defer cancel()
 	cancelled, pause, err := w.Source.Find(ctx)

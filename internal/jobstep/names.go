@@ -14,17 +14,17 @@ import (
 	"github.com/countersign/countersign/receipt"
 )
 
-// MaxNameBytes is the limit of a step's name.
+// MaxNameBytes is the maximum length of a step's name.
 const MaxNameBytes = 256
 
-// A Kind says what a receipt of a step holds.
+// A Kind says what the receipt of a step stores: a result, a sleep or the note of a call.
 type Kind string
 
 // The kinds of receipts.
 const (
 	Result Kind = "step"  // the result of a step or a call
-	Sleep  Kind = "sleep" // the duration, in nanoseconds; flows have none
-	Call   Kind = "call"  // a [Note]
+	Sleep  Kind = "sleep" // the duration of a sleep, in nanoseconds; flows store none
+	Call   Kind = "call"  // the [Note] that says whether a call may have happened
 )
 
 const (
@@ -38,7 +38,7 @@ const (
 	ApplicationNamespace = "countersign.application"
 )
 
-// Namespace returns where the steps of a queue's jobs are.
+// Namespace returns the namespace that stores the steps of a queue's jobs.
 func Namespace(scope countersign.Scope) countersign.Namespace {
 	if scope.Application {
 		return countersign.Namespace{EventStore: scope.EventStore, Name: ApplicationNamespace}
@@ -46,7 +46,7 @@ func Namespace(scope countersign.Scope) countersign.Namespace {
 	return countersign.Namespace{EventStore: scope.EventStore, Name: scope.Namespace}
 }
 
-// Scope is the inverse of [Namespace].
+// Scope returns the queue whose jobs store their steps in ns. It is the inverse of [Namespace].
 func Scope(ns countersign.Namespace) countersign.Scope {
 	if ns.Name == ApplicationNamespace {
 		return countersign.Scope{EventStore: ns.EventStore, Application: true}
@@ -59,7 +59,7 @@ func Key(scope countersign.Scope, job string, kind Kind, name string) receipt.Ke
 	return receipt.Key{Namespace: Namespace(scope), Occurrence: job, Effect: effectPrefix + string(kind) + "/" + name}
 }
 
-// Parse returns the kind and the name of the step that has this effect. ok is false for other effects.
+// Parse splits the effect name of a step's receipt into the step's kind and name. ok is false for other effects.
 func Parse(effect string) (kind Kind, name string, ok bool) {
 	rest, isReserved := strings.CutPrefix(effect, effectPrefix)
 	first, name, _ := strings.Cut(rest, "/")
@@ -71,7 +71,8 @@ func Parse(effect string) (kind Kind, name string, ok bool) {
 	return kind, name, true
 }
 
-// IsReservedEffect reports whether the name of an effect is one that the library keeps for the kinds of steps, also for later ones.
+// IsReservedEffect reports whether an effect name has the prefix that the library reserves for steps, including kinds
+// of steps that later releases add.
 func IsReservedEffect(effect string) bool { return strings.HasPrefix(effect, effectPrefix) }
 
 // IsStep reports whether a receipt belongs to a step, or to the history of a flow.
@@ -83,7 +84,7 @@ func IsStep(key receipt.Key) bool {
 // CallKey returns the key of a call's record in the ledger.
 func CallKey(job, name string) string { return CallPrefix + job + "/" + name }
 
-// ParseCallKey is the inverse of [CallKey]. ok is false for the keys of gates.
+// ParseCallKey returns the job id and the step name in a key from [CallKey]. ok is false for the keys of gates.
 func ParseCallKey(key string) (job, name string, ok bool) {
 	rest, isReserved := strings.CutPrefix(key, CallPrefix)
 	job, name, _ = strings.Cut(rest, "/")
@@ -101,21 +102,21 @@ func ProviderKey(globalID, name string) string { return digest.Of(keyTag, global
 // globalIDTag is a part of every GlobalID, so it must never change.
 const globalIDTag = "countersign/occurrence-global/v1"
 
-// GlobalID returns the id under which other systems know a job of a store.
+// GlobalID returns the idempotency key under which other systems know a job: a hash of the store's id and the job's id.
 func GlobalID(storeID, job string) string { return digest.Of(globalIDTag, storeID, job) }
 
-// IsRandomID reports whether an id has the form of [crypto/rand.Text], as those that the library makes up. Somebody may
-// record an id of another form again, even if a wrapper or a remote caller says that it is random.
+// IsRandomID reports whether an id has the form of [crypto/rand.Text], like those that the library generates. Somebody
+// may enqueue an id of another form again, even if a wrapper or a remote caller says that it is random.
 func IsRandomID(id string) bool {
 	const alphabet, shortest = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567", 26
 	return len(id) >= shortest && strings.Trim(id, alphabet) == ""
 }
 
-// GiveUpSuffix ends the trigger of the compensations of another one.
+// GiveUpSuffix is appended to a job kind's name to get the kind of its compensations.
 const GiveUpSuffix = ":give-up"
 
-// CheckRecordable returns a [*countersign.MalformedError] for the name of a job that only the store may record. It guards the ways
-// in for other programs.
+// CheckRecordable returns a [*countersign.MalformedError] if a job's kind or id is one that only the store may enqueue.
+// Call it for jobs that come from other programs.
 func CheckRecordable(trigger, id string) error {
 	if _, _, isChild := ParseChildID(id); isChild {
 		return &countersign.MalformedError{Field: "idempotency id", Reason: "is that of a flow's child: choose another one"}

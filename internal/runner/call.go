@@ -16,6 +16,10 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
+// A runner must survive whatever a user's handler does. [Call] turns a panic, a timeout and [runtime.Goexit] into
+// errors. A [Watchdog] abandons a handler that never returns, and [CallAside] and [HandOver] combine the two. A
+// [Starvation] finds out whether a busy store, and not the handler, is to blame for a failure.
+
 // Call calls a handler with a time limit, and sets *err to its error. A panic is an error, too.
 // If the handler ends its goroutine with [runtime.Goexit], as testing.T.FailNow does, Call
 // doesn't return, but *err is set when the deferred functions of its callers run.
@@ -29,7 +33,8 @@ func Call(ctx context.Context, limit time.Duration, err *error, handler func(ctx
 		}
 	}()
 	*err = handler(ctx)
-	_ = IsNever(*err) || errors.Is(*err, ErrStuck) // an error that panics when it is unwrapped or compared does so here
+	// If the error's Unwrap or Is method panics, make it do so here, where the panic is recovered.
+	_ = IsNever(*err) || errors.Is(*err, ErrStuck)
 	if *err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		*err = stoppedAfter(limit, *err)
 	}
@@ -46,8 +51,8 @@ type PanicError struct{ text string }
 
 func (e *PanicError) Error() string { return e.text }
 
-// Redacted implements the interface of [errtext.Describe]. It leaves out the value and the stack, which can quote data.
-// The name of a function can't.
+// Redacted describes the panic without user data, for [errtext.Describe]. It names the function that has panicked, and
+// leaves out the panic's value and the stack, which can quote data.
 func (e *PanicError) Redacted() string {
 	if function := errorgroup.PanickingFunction(e.text); function != "" {
 		return "the handler has panicked in " + function
@@ -62,23 +67,23 @@ func stoppedAfter(limit time.Duration, err error) error {
 	return fmt.Errorf("the handler was stopped after %v: %w", limit, err)
 }
 
-// ErrStuck says that a handler has not returned, although its context has ended some time ago. It still runs.
+// ErrStuck says that a handler is still running long after its context has ended.
 var ErrStuck = errtext.New("the handler did not return in time after its context had ended")
 
 const (
-	// Overtime is how long a handler can go on after its time limit, until it is given up.
+	// Overtime is how long a handler can run past its timeout before it is abandoned.
 	Overtime = 10 * time.Second
 
 	// LongestCall is the greatest time limit for [Watchdog] and [CallAside].
 	LongestCall = math.MaxInt64 - Overtime
 
-	asideGrace = time.Second // how long CallAside waits after its context has ended
+	asideGrace = time.Second // how long CallAside waits for a handler after the caller's context has ended
 )
 
-// Watchdog watches a handler that begins now. Call stop when the handler has returned.
+// Watchdog calls giveUp if a handler that starts now does not return in time. Call stop when the handler has returned.
 //
-// The handler has its time limit and [Overtime]. If ctx ends before that, it has grace from then on
-// instead. After that time giveUp is called once, in a goroutine of its own. stop does not wait for it.
+// The handler has its limit plus [Overtime]. If ctx ends before that, it has grace from then on instead. giveUp is
+// called at most once, in its own goroutine, and stop does not wait for it.
 func Watchdog(ctx context.Context, limit, grace time.Duration, giveUp func()) (stop func()) {
 	var isOver atomic.Bool // the end of ctx can restart a timer that has fired or was stopped
 	overdue := timer.AfterFunc(limit+Overtime, func() {
@@ -95,8 +100,8 @@ func Watchdog(ctx context.Context, limit, grace time.Duration, giveUp func()) (s
 	}
 }
 
-// CallAside is like [Call], but runs the handler in a goroutine of its own. If the handler doesn't return soon after its
-// context has ended, the error is [ErrStuck].
+// CallAside is like [Call], but runs the handler in a goroutine of its own. If the handler doesn't return soon after
+// its context has ended, the error is [ErrStuck].
 func CallAside(ctx context.Context, limit time.Duration, handler func(ctx context.Context) error) error {
 	ended := make(chan error, 2) // neither the handler nor the watchdog blocks if it comes second
 	go func() {
@@ -117,11 +122,11 @@ type HandOver struct {
 	takeOver  func(err error)
 	overdue   *timer.Timer
 	unwatch   func() bool
-	isRunning atomic.Bool // whoever clears it goes on with the caller's work
+	isRunning atomic.Bool // a handler is running; the goroutine that clears it continues the caller's work
 }
 
-// NewHandOver returns one whose handlers get ctx and the time limit. Close it after the last one, also if that ends the
-// goroutine.
+// NewHandOver returns a HandOver whose handlers get ctx and the time limit. takeOver continues the caller's work if a
+// handler is stuck. Close the HandOver after the last handler, even if that ends the goroutine.
 func NewHandOver(ctx context.Context, limit time.Duration, takeOver func(err error)) *HandOver {
 	h := &HandOver{ctx: ctx, limit: limit, takeOver: takeOver}
 	h.overdue = timer.AfterFunc(limit+Overtime, func() { h.handOver(ErrStuck) })
@@ -138,7 +143,7 @@ func (h *HandOver) Call(handler func(ctx context.Context) error) (err error) {
 	}
 	defer func() { h.handOver(err) }() // after runtime.Goexit
 	Call(h.ctx, h.limit, &err, handler)
-	if hasFired := !h.overdue.Stop(); hasFired { // it must not hit the next call
+	if hasFired := !h.overdue.Stop(); hasFired { // a timer that has fired must not hit the next call
 		h.handOver(ErrStuck)
 	}
 	if !h.isRunning.Swap(false) {
@@ -153,13 +158,14 @@ func (h *HandOver) handOver(err error) {
 	}
 }
 
-// Close stops its timer.
+// Close stops the timer that watches for stuck handlers.
 func (h *HandOver) Close() {
 	h.unwatch()
 	h.overdue.Stop()
 }
 
-// ForHandler sets [handlertx.Caller].IsHandler.
+// ForHandler returns a context that tells the store that its transaction is for one message or job: see
+// [handlertx.Caller].IsHandler.
 func ForHandler(ctx context.Context) context.Context {
 	return handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.IsHandler = true })
 }
@@ -167,8 +173,9 @@ func ForHandler(ctx context.Context) context.Context {
 // IsForHandler reports whether the context comes from [ForHandler].
 func IsForHandler(ctx context.Context) bool { return handlertx.CallerOf(ctx).IsHandler }
 
-// InLeasedTx runs a transaction of a runner that holds a lease, with [handlertx.Caller].IsLeased. The context of
-// body lacks that: no lease protects a transaction that a handler begins on another store.
+// InLeasedTx runs a transaction for a runner that holds a lease, and tells the store so with
+// [handlertx.Caller].IsLeased. The context of body lacks that flag, because no lease protects a transaction that a
+// handler begins on another store.
 func InLeasedTx[T any](
 	ctx context.Context,
 	inTx func(ctx context.Context, body func(ctx context.Context, tx T) error) error,
@@ -187,12 +194,13 @@ var ErrBusy = errtext.New("the store is busy")
 // The zero value is ready to use, for one call of a handler.
 type Starvation struct{ waits handlertx.Waits }
 
-// Watch returns the context for the handler.
+// Watch returns a context for the handler, through which the store reports the handler's waits to s.
 func (s *Starvation) Watch(ctx context.Context) context.Context {
 	return handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.Waits = &s.waits })
 }
 
-// Explains reports whether a wait for the store explains the handler's error.
+// Explains reports whether the handler's error comes from a wait for a store that others kept busy, so that the attempt
+// should not count.
 func (s *Starvation) Explains(err error) bool {
 	return !s.IsOwnFault() && !IsNever(err) && isStarved(&s.waits, err)
 }
@@ -201,12 +209,13 @@ func isStarved(waits *handlertx.Waits, err error) bool {
 	return err != nil && (waits.InVain.Load() || errors.Is(err, ErrBusy))
 }
 
-// IsOwnFault reports whether a transaction of the handler has failed because the handler has waited for it. That would happen each time.
+// IsOwnFault reports whether the handler has deadlocked with itself: it has waited for a lock that its own transaction
+// held. That would happen in each attempt.
 func (s *Starvation) IsOwnFault() bool { return s.waits.ForItself.Load() }
 
-// InBackground returns the context for a runner that limits the number of its handlers, and watches none with a
-// [Starvation]. The transactions that begin with it wait among those of jobs, so that a backlog can't fill the queue of
-// the requests.
+// InBackground marks ctx as background work, for a runner that limits the number of its handlers but uses no
+// [Starvation]. Transactions with that context queue among those of jobs, so that a backlog can't fill the queue of the
+// foreground requests.
 func InBackground(ctx context.Context) context.Context {
 	if handlertx.CallerOf(ctx).Waits != nil {
 		return ctx
@@ -214,8 +223,8 @@ func InBackground(ctx context.Context) context.Context {
 	return new(Starvation).Watch(ctx)
 }
 
-// NoteStarved says that a request has waited in vain for a connection or the write lock. Its error
-// alone does not tell: the handler's time limit can end the wait, and the handler can replace the error.
+// NoteStarved tells the context's [Starvation] that a request has timed out waiting for a connection or the write lock.
+// The request's error is not enough: the handler's timeout can end the wait, and the handler can replace the error.
 func NoteStarved(ctx context.Context) {
 	if waits := handlertx.CallerOf(ctx).Waits; waits != nil {
 		waits.InVain.Store(true)
@@ -229,16 +238,17 @@ func NoteBlocking(ctx context.Context) {
 	}
 }
 
-// A Holder knows which handler holds the only write lock of a database, and so finds one that waits for itself. The zero value is
-// ready to use.
+// A Holder tracks which handler holds the only write lock of a database, to detect a handler that waits for its own
+// lock. The zero value is ready to use.
 type Holder struct{ current atomic.Pointer[holding] }
 
 type holding struct {
 	handler  *handlertx.Waits
-	hasAsked atomic.Bool // for the lock that it holds
+	hasAsked atomic.Bool // the handler has asked again for the lock that it holds
 }
 
-// Run calls the body of a transaction that holds the lock.
+// Run calls the body of a transaction that holds the write lock. If the body fails after it has waited for that same
+// lock, Run records that as the handler's own fault.
 func (h *Holder) Run(ctx context.Context, body func() error) error {
 	waits := handlertx.CallerOf(ctx).Waits
 	if waits == nil {
@@ -254,7 +264,8 @@ func (h *Holder) Run(ctx context.Context, body func() error) error {
 	return err
 }
 
-// NoteAsking says that a request will need the lock.
+// NoteAsking records that a request is about to ask for the write lock. That matters only if the request's own handler
+// holds the lock.
 func (h *Holder) NoteAsking(ctx context.Context) {
 	held := h.current.Load()
 	if held != nil && handlertx.CallerOf(ctx).Waits == held.handler {

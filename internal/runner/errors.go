@@ -87,8 +87,8 @@ var ErrUnconfirmed = errors.New("the synchronous standby has not confirmed the c
 
 // The delays of a job whose function could not begin, or whose commit has found no space.
 const (
-	firstOutageDelay   = time.Second
-	longestOutageDelay = 30 * time.Second
+	firstOutageDelay = time.Second
+	maxOutageDelay   = 30 * time.Second
 )
 
 // ErrDiskFull is matched by a store.UnavailableError whose database has reported, by its result code, that it lacks
@@ -111,7 +111,7 @@ func IsOutage(err error) bool {
 // The id takes up to half of it away, so that the jobs of one outage don't all come back together.
 func OutageDelay(id string, epoch uint64, attempt int) time.Duration {
 	uncounted := int(epoch) - attempt //nolint:gosec // an epoch counts claims
-	delay := repeat.Delay(uncounted+1, firstOutageDelay, longestOutageDelay)
+	delay := repeat.Delay(uncounted+1, firstOutageDelay, maxOutageDelay)
 	const steps = 1_000
 	share := time.Duration(crc32.ChecksumIEEE([]byte(id)) % steps)
 	return max(delay-delay/2/steps*share, firstOutageDelay)

@@ -10,34 +10,37 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
-// A Lease is a lease that a store has granted to this process. The process counts it with its
-// own monotonic clock, from the moment before it sent the request. So its handlers are stopped
-// before the store gives the lease to somebody else, also if the store can't be reached or
-// this process was paused. The exception is a [Stall], during which the store can give it to nobody.
+// A Lease keeps a lease from a store alive by renewing it, and ends a context when it is lost. It times the lease with
+// this process's monotonic clock, from just before the request was sent. So handlers are stopped before the store gives
+// the lease to somebody else, even if the store is unreachable or this process was paused. The exception is a [Stall],
+// during which the store can give the lease to nobody.
+//
+// The lease is renewed after a third of its length, and a failed renewal is retried after a twentieth. Without a
+// renewal, the context ends after seven eighths.
 type Lease struct {
 	terms Terms
-	end   context.CancelCauseFunc // ends the context
+	end   context.CancelCauseFunc // cancels held
 	ended chan struct{}           // closed when the lease has expired or is lost
 	once  sync.Once
-	held  context.Context
-	busy  chan struct{} // has a value while the lease is being renewed
+	held  context.Context // the context that Hold has returned
+	busy  chan struct{}   // has a value while the lease is being renewed
 
-	stall  atomic.Pointer[Stall] // of the database, if that has one writer
-	joined atomic.Bool           // the last attempt to renew has reached it
+	stall  atomic.Pointer[Stall] // set by a database with a single writer when a renewal asks for its lock
+	joined atomic.Bool           // the latest renewal has asked that database for its write lock
 
 	mu      sync.Mutex
-	asked   time.Time     // when the request was sent that the store has granted last
+	asked   time.Time     // when the latest successful claim or renewal was sent
 	renewed chan struct{} // closed by the next renewal; nil until somebody waits for that
-	expiry  *timer.Timer  // nil until the first renewal is due, which most leases don't live to see
-	renewal *timer.Timer  // the next one
-	err     error         // of the last Renew
+	expiry  *timer.Timer  // calls expire; nil until the first renewal is due, because most leases end sooner
+	renewal *timer.Timer  // calls keep when the next renewal is due
+	err     error         // the error of the latest renewal
 
 	isClosed bool
 }
 
-// Terms are the terms of a [Lease].
+// Terms say how long a [Lease] lasts, and how to renew it.
 type Terms struct {
-	Length time.Duration // that the store grants with the claim and with each renewal
+	Length time.Duration // how long the store grants the lease, with the claim and with each renewal
 	// Renew asks the store for the lease again. If the error [IsFinal], the lease is lost.
 	Renew func(ctx context.Context) error
 	// Expired returns the cause that ends the lease's context if it was not renewed in time.
@@ -85,12 +88,12 @@ func (l *Lease) Ready(ctx context.Context) error {
 // untilRenewal returns how long it takes until a third of the lease has passed.
 func (l *Lease) untilRenewal() time.Duration { return time.Until(l.asked.Add(l.terms.Length / 3)) }
 
-// keep renews the lease, and says when to do so again.
+// keep renews the lease if that is due, and sets the timer for the next renewal. That timer calls it.
 func (l *Lease) keep() {
 	select {
 	case l.busy <- struct{}{}:
 	default:
-		return // it was closed
+		return // Close has taken the channel for good
 	}
 	defer func() { <-l.busy }()
 	l.mu.Lock()
@@ -115,7 +118,8 @@ func (l *Lease) keep() {
 	}
 }
 
-// renew returns false if the store did not answer.
+// renew sends one renewal to the store, and ends the lease if it is refused. It returns false if the store did not
+// answer, so that the renewal must be retried.
 func (l *Lease) renew(ctx context.Context) bool {
 	l.joined.Store(false)
 	ctx = context.WithValue(ctx, urgencyKey{}, urgency{isUrgent: true, renewal: l})
@@ -137,7 +141,7 @@ func (l *Lease) renew(ctx context.Context) bool {
 	return true
 }
 
-// Renewed says that the store has renewed the lease with a request that was sent at that time.
+// Renewed extends the lease after the store has renewed it. asked is when that request was sent.
 func (l *Lease) Renewed(asked time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -195,11 +199,12 @@ func (l *Lease) Close() {
 		l.expiry.Stop()
 	}
 	l.mu.Unlock()
-	l.busy <- struct{}{} // waits for a renewal that is under way, whose context has ended
+	l.busy <- struct{}{} // waits for a running renewal, whose context has just been cancelled
 	l.stall.Load().leave(l)
 }
 
-// An urgency is a context value, because it has to cross the drivers of other modules.
+// An urgency tells a store that a request must not queue behind handlers' transactions. It is a context value, because
+// it has to cross the drivers of other modules.
 type urgency struct {
 	isUrgent bool
 	renewal  *Lease // the lease that the request renews, or nil: see [Stall]
@@ -218,7 +223,7 @@ func Urgent(ctx context.Context) context.Context {
 	return context.WithValue(ctx, urgencyKey{}, urgency{isUrgent: true})
 }
 
-// NotUrgent undoes [Urgent], for a request that would hold up other urgent ones.
+// NotUrgent returns a context without the mark of [Urgent], for a request that would hold up other urgent ones.
 func NotUrgent(ctx context.Context) context.Context {
 	return context.WithValue(ctx, urgencyKey{}, urgency{})
 }
@@ -227,8 +232,8 @@ func NotUrgent(ctx context.Context) context.Context {
 func IsUrgent(ctx context.Context) bool { return urgencyOf(ctx).isUrgent }
 
 const (
-	catchUpTime = time.Second           // how long other writers wait for late renewals, at most
-	stallPoll   = 50 * time.Millisecond // how often a lease looks whether a stall is over
+	catchUpTime = time.Second           // the longest that other writers wait for delayed renewals
+	stallPoll   = 50 * time.Millisecond // how often a lease checks whether a stall is over
 )
 
 // A Stall keeps leases alive while a user's transaction in this process holds the only write lock
@@ -237,14 +242,15 @@ const (
 type Stall struct {
 	mu       sync.Mutex
 	began    time.Time       // when the last transaction got the lock
-	locked   bool            // it still has the lock
-	renewing map[*Lease]bool // leases that try to write their renewal
-	late     map[*Lease]bool // those of them that the last transaction has held up
+	locked   bool            // that transaction still has the lock
+	renewing map[*Lease]bool // the leases whose renewals wait for the lock
+	late     map[*Lease]bool // the leases whose renewals the last transaction has delayed
 	caughtUp chan struct{}   // closed when late becomes empty
-	deadline time.Time       // for the late ones
+	deadline time.Time       // when other writers stop waiting for the late renewals
 }
 
-// Join is called for each request that wants the write lock. It ignores all but renewals.
+// Join registers a lease renewal that waits for the write lock. The store calls it for each request that wants the
+// lock, and it ignores all other requests.
 func (s *Stall) Join(ctx context.Context) {
 	l := urgencyOf(ctx).renewal
 	if l == nil {
@@ -315,8 +321,8 @@ func (s *Stall) AwaitRenewals(ctx context.Context) {
 	}
 }
 
-// protects reports whether the stall holds up the renewal of a lease, and has begun before its
-// expiry. s can be nil.
+// protects reports whether a lease must stay alive past its expiry: its renewal is blocked by a transaction that got
+// the write lock before that time. s can be nil.
 func (s *Stall) protects(l *Lease, expiry time.Time) bool {
 	if s == nil {
 		return false

@@ -11,6 +11,10 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
+// A runner repeats requests in three ways: [Poll] is its main loop, [Retry] repeats one write until the store answers,
+// and a [Wait] polls until a condition is met. Poll and Retry sleep with a [Backoff] after an error, and give up if the
+// error [IsFinal].
+
 // Poll calls step at least once, and then until ctx ends or step's error [IsFinal]. It returns the
 // context's error if there is one, and otherwise that of step.
 //
@@ -42,8 +46,8 @@ func IsFinal(err error) bool {
 	return errors.Is(err, countersign.ErrRefused) || errors.Is(err, countersign.ErrClosed)
 }
 
-// WithGrace returns a context for the handlers of a loop that stops with ctx. It has the values of
-// ctx, and ends a grace period later, or when it is cancelled.
+// WithGrace returns a context that has the values of ctx, and ends a grace period after ctx does, or when it is
+// cancelled. A loop that stops with ctx passes it to its handlers, so that they can finish.
 func WithGrace(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
 	draining, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() { timer.AfterFunc(grace, cancel) })
@@ -53,16 +57,16 @@ func WithGrace(ctx context.Context, grace time.Duration) (context.Context, conte
 	}
 }
 
-// Retry says how to repeat the write of a handler's result. With the zero value, attempts and pauses
-// end with the context.
+// Retry is a policy for repeating the write of a handler's result. With the zero value, both the attempts and the
+// pauses between them end with the context.
 type Retry struct {
-	// AttemptTimeout gives each attempt a time limit of its own, in place of the context's end. If the
-	// context ends during a pause, one last attempt follows. That is for the context of a [Lease], which
-	// ends while the store may still accept the result.
+	// AttemptTimeout gives each attempt its own timeout, and detaches it from the context's end. If the context ends
+	// during a pause, one last attempt follows. Use it with the context of a [Lease], which ends while the store may
+	// still accept the result.
 	AttemptTimeout time.Duration
 
-	// FinishPause keeps the context's end from shortening the pause before that last attempt. The store
-	// has longer to come back, and the runner takes longer to stop.
+	// FinishPause lets a pause run to its end even if the context ends. The store then has longer to come back before
+	// the last attempt, but the runner takes longer to stop.
 	FinishPause bool
 }
 
@@ -98,12 +102,12 @@ func (r Retry) attempt(ctx context.Context, write func(ctx context.Context) erro
 // A Backoff is a pause that grows with each failure. The zero Backoff begins with the shortest.
 type Backoff struct{ pause time.Duration }
 
-const longestPause = 5 * time.Second
+const maxBackoff = 5 * time.Second
 
-// Sleep waits for longer than the last time, up to five seconds. It returns the context's error
-// if that ends first.
+// Sleep waits about twice as long as the last time, up to five seconds. It returns the context's error if that ends
+// first.
 func (b *Backoff) Sleep(ctx context.Context) error {
-	b.pause = min(longestPause, 2*b.pause+10*time.Millisecond)
+	b.pause = min(maxBackoff, 2*b.pause+10*time.Millisecond)
 	return Sleep(ctx, b.pause)
 }
 
@@ -122,24 +126,26 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// slowLook is how long a store can take to answer before it may be the reason why a wait has run out of time.
-const slowLook = time.Second
+// slowPoll is the duration from which a poll counts as slow, so that a [Wait] that times out blames the store.
+const slowPoll = time.Second
 
-// A Wait is a call that looks at the store again and again, until something has happened or its context ends. That end is usual, but
-// the store's error for it tells the reader to check the database. A Wait keeps that advice for a store that has not answered.
+// A Wait polls the store until something has happened or its context ends. Such a timeout is normal, but the store's
+// error for it tells the reader to check the database. A Wait replaces that text with Pending, unless the store was
+// slow or has never answered.
 type Wait struct {
 	// Pending says what has not happened, such as "eventlog: no event has come".
 	Pending string
 
-	hasAnswer bool
+	hasAnswer bool // at least one poll has succeeded
 }
 
-// Look makes requests that don't wait, and returns their error.
-func (w *Wait) Look(ctx context.Context, look func() error) error {
+// Look calls poll, which must read the store without blocking, and returns its error. If ctx ends and the store is not
+// to blame, the error says w.Pending instead.
+func (w *Wait) Look(ctx context.Context, poll func() error) error {
 	wasOver := ctx != nil && ctx.Err() != nil
 	began := time.Now()
-	err := look()
-	if wasOver || (w.hasAnswer && time.Since(began) < slowLook) {
+	err := poll()
+	if wasOver || (w.hasAnswer && time.Since(began) < slowPoll) {
 		return StillPending(ctx, w.Pending, err)
 	}
 	w.hasAnswer = w.hasAnswer || err == nil
@@ -148,7 +154,7 @@ func (w *Wait) Look(ctx context.Context, look func() error) error {
 
 // A Condition is what [Wait.Until] waits for.
 type Condition struct {
-	// Check is one look at the store. It gets the length of the pause that would follow.
+	// Check polls the store once. pause is how long the wait will sleep if the condition is not met.
 	Check func(pause time.Duration) (isMet bool, err error)
 
 	// MaxPause bounds the pauses between two checks, which begin at a millisecond and double.
@@ -199,8 +205,8 @@ func (w *Wait) poll(ctx context.Context, c Condition) error {
 	}
 }
 
-// StillPending gives err the text of a wait that has run out of time, if err is the end of ctx. It matches all that err does,
-// but unwraps to the context's error, so that a log of the whole chain does not blame the store either.
+// StillPending replaces the text of err with pending, if the end of ctx has caused err. The result matches all that err
+// does, but unwraps to the context's error, so that a log of the whole chain does not blame the store either.
 func StillPending(ctx context.Context, pending string, err error) error {
 	if err == nil || ctx == nil || ctx.Err() == nil || !errors.Is(err, ctx.Err()) {
 		return err
@@ -210,8 +216,8 @@ func StillPending(ctx context.Context, pending string, err error) error {
 
 type pendingError struct {
 	pending string
-	ended   error // of the context
-	ofStore error // programs test for its kind and its type
+	ended   error // the context's error
+	ofStore error // the original error, whose kind and type programs test for
 }
 
 func (e *pendingError) Error() string { return fmt.Sprintf("%s: %v", e.pending, e.ended) }
@@ -222,7 +228,7 @@ func (e *pendingError) Is(target error) bool { return errors.Is(e.ofStore, targe
 
 func (e *pendingError) As(target any) bool { return errors.As(e.ofStore, target) }
 
-// ErrNested is the cause in store.ErrNestedTransaction, for the packages that can't import that.
+// ErrNested matches store.ErrNestedTransaction, for the packages that can't import package store.
 var ErrNested = errors.New("the call was made inside a transaction")
 
 const waitAfterCommit = "wait after the commit, with the store and a context from outside the transaction's function"
@@ -236,7 +242,8 @@ func ExplainWaitInTx(err error) error {
 	return &waitInTxError{ofStore: err}
 }
 
-// A waitInTxError matches all that the store's error does. It does not unwrap, so no log shows the other advice.
+// A waitInTxError says that a call can't wait inside a transaction. It matches all that the store's error does, but
+// does not unwrap, so that no log shows that error's misleading advice.
 type waitInTxError struct{ ofStore error }
 
 func (e *waitInTxError) Error() string {

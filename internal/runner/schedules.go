@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	longestTick = time.Minute // how long a worker waits before it looks at the schedules again
-	changePause = time.Second // after a look, changed schedules wait so long, and share the next one
+	maxTickPause = time.Minute // how long a worker waits before it looks at the schedules again
+	changePause  = time.Second // after a look, changed schedules wait so long, and share the next one
 )
 
 // Schedules is the part of a store that records the ticks of schedules.
@@ -38,7 +38,7 @@ func TickSchedules(ctx context.Context, schedules Schedules, scope countersign.S
 			}
 			next = time.Second
 		}
-		t.wait(ctx, min(cmp.Or(next, longestTick), longestTick))
+		t.wait(ctx, min(cmp.Or(next, maxTickPause), maxTickPause))
 	}
 }
 

@@ -9,19 +9,20 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// DecideClaim picks at most so many occurrences, by priority. Within a priority the queues take turns, with one
-// occurrence each, and the occurrences of a queue go in the order of [Candidate.Compare], but see [Lane].KindTurn.
-// It passes over what its
-// trigger, its named limits or its order key do not allow now. If it quarantines one with an order key, it stops, because the next one with
-// that key must be looked up: carry out the picks, and call it again. If all lanes are in one queue, pass the last pick as after.
-func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
+// DecideClaim picks at most limit occurrences to lease, highest priority first. Within a priority the queues are served
+// round-robin, one occurrence each. The occurrences of a queue go in the order of [Candidate.Compare], but see
+// [Lane].KindTurn. It skips those that their trigger, their named limits or their order key don't allow now.
+//
+// If it quarantines an occurrence with an order key, it stops, because the next one with that key must be looked up:
+// carry out the picks, and call it again. If all lanes are in one queue, pass the last pick as after.
+func DecideClaim(lanes []*Lane, limit int, after *Candidate) (picks []Pick) {
 	queues := candidatesByQueue(lanes, after)
 	for len(queues) > 0 {
 		// One round: each queue with the highest priority goes on until it has a pick.
 		priority := slices.MaxFunc(queues, func(a, b *rotation) int { return cmp.Compare(a.priority(), b.priority()) }).priority()
 		for _, queue := range queues {
 			for isServed := false; !isServed && !queue.isEmpty() && queue.priority() == priority; {
-				if most == 0 {
+				if limit == 0 {
 					return picks
 				}
 				c := queue.pop(priority)
@@ -36,7 +37,7 @@ func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 					c.Lane.takeNamed(c.Candidate)
 					picks = append(picks, c)
 					queue.sendToBack(c.Lane)
-					most--
+					limit--
 					isServed = true
 				}
 			}
@@ -46,13 +47,13 @@ func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 	return picks
 }
 
-// A Lane is the work of one trigger in one queue, as far as a claim needs it.
+// A Lane is what a claim knows about one trigger in one queue: its settings, its running jobs and its candidates.
 type Lane struct {
 	Settings   occurrence.Settings
-	Live       int               // leases that have not ended, also of cancelled items: see [Item].HeldUntil
-	LiveKeys   map[string]bool   // the order keys of those
-	FirstOf    map[string]uint64 // the number of the first unfinished occurrence with an order key
-	Candidates []Candidate       // what is due, and what has a lease that has ended
+	Live       int               // how many leases have not ended, also of cancelled items: see [Item].HeldUntil
+	LiveKeys   map[string]bool   // the order keys that those leases hold
+	FirstOf    map[string]uint64 // for each order key, the Number of its first unfinished occurrence
+	Candidates []Candidate       // the occurrences that are due, or whose lease has ended
 
 	// Admit is asked last whether the worker can take a candidate. If it says yes, the candidate is
 	// picked. Nil admits all.
@@ -61,43 +62,44 @@ type Lane struct {
 	// Tokens is how many occurrences the rate limit lets begin now, if the settings have one: see [Bucket].
 	Tokens int
 
-	// Compensated is the lane of the jobs that this one compensates for, or nil. A pick needs room and a free order key there
-	// too, and takes them in both lanes. A pause there holds for both.
+	// Compensated is the lane of the jobs that this lane compensates for, or nil. A pick needs a free slot and a free
+	// order key there too, and takes them in both lanes. A pause there applies to both.
 	Compensated *Lane
 
-	// Limits has the room of the named limits that count all candidates. KeyLimits has that of the limits per key, by the LimitKey
-	// of the candidates. Lanes share these.
+	// Limits has the allowances of the named limits that count all candidates. KeyLimits has those of the limits per
+	// key, by the candidates' LimitKey. Lanes with the same limit share its allowance.
 	Limits    []*Allowance
 	KeyLimits map[string][]*Allowance
 
-	// Queue is the same for all lanes of a queue. Turn orders the queues: the one with the least goes first. A queue has the greatest
-	// Turn of its lanes.
+	// Queue identifies the lane's queue. Turn orders the queues for the round-robin, lowest first. A queue's turn is
+	// the highest Turn of its lanes.
 	Queue int64
 	Turn  uint64
 
-	// KindTurn is for the triggers of a queue that share a named limit. Lanes with different values are served round-robin within
-	// their queue, the least first.
+	// KindTurn is for the triggers of a queue that share a named limit. Lanes with different values are served
+	// round-robin within their queue, the least first.
 	KindTurn uint64
 }
 
-// An Allowance is the room of a named limit, or of one of its keys.
+// An Allowance is the free capacity of a named limit, or of one of its keys.
 type Allowance struct {
-	Jobs int // how many can begin now, by its concurrency, its rate and its pause
+	Jobs int // how many jobs can start now, given the limit's concurrency, rate and pause
 }
 
-// A Candidate can perhaps be claimed.
+// A Candidate is a job that is due, or whose lease has ended. A claim leases it if its limits and its order key allow.
 type Candidate struct {
 	Number   uint64
 	Priority int
 	OrderKey string
-	Attempt  int // without its UncountedAttempts
+	Attempt  int // the attempts so far that count against the limit, so without UncountedAttempts
 
-	// IsCompensation lets it go before the other candidates of its priority. The job that it stands for had its turn already.
+	// IsCompensation puts the candidate before the others of its priority, because the job that it compensates for has
+	// already waited for its turn.
 	IsCompensation bool
 
 	LimitKey string
-	// Rank orders it in place of Number, unless it is 0. A requeued item ranks by its due time, and keys take turns by
-	// exchanging the ranks of their candidates.
+	// Rank replaces Number as the candidate's position in its queue, unless it is 0. A requeued item ranks by its due
+	// time, and limit keys are served round-robin by exchanging the ranks of their candidates.
 	Rank uint64
 }
 
@@ -123,7 +125,7 @@ type Pick struct {
 	Quarantine bool
 }
 
-// WithDefaults fills in what nobody has set.
+// WithDefaults returns s with the default attempt limit and the default limit of live leases where these are 0.
 func WithDefaults(s occurrence.Settings) occurrence.Settings {
 	s.AttemptLimit = cmp.Or(s.AttemptLimit, occurrence.DefaultAttemptLimit)
 	s.LiveLeases = cmp.Or(s.LiveLeases, occurrence.DefaultLiveLeases)
@@ -136,12 +138,13 @@ func (l *Lane) allows(c Candidate) bool {
 	return l.HasRoomFor(c.LimitKey) && !waitsForKey && (l.Admit == nil || l.Admit(c))
 }
 
-// HasRoomFor is [Lane.HasRoom] for the candidates with a limit key.
+// HasRoomFor is like [Lane.HasRoom], and also checks the allowances of one limit key.
 func (l *Lane) HasRoomFor(limitKey string) bool {
 	return l.HasRoom() && !slices.ContainsFunc(l.KeyLimits[limitKey], isUsedUp)
 }
 
-// HasRoom reports whether anything of the lane can be claimed.
+// HasRoom reports whether the lane can start another job: it is not paused, and neither its own limits nor the named
+// limits that count all its jobs are used up.
 func (l *Lane) HasRoom() bool {
 	return !l.isPaused() && !l.isFull() && !slices.ContainsFunc(l.Limits, isUsedUp)
 }
@@ -162,7 +165,8 @@ func (l *Lane) isKeyLive(key string) bool {
 	return l != nil && (l.LiveKeys[key] || l.Compensated.isKeyLive(key))
 }
 
-// take uses up the room for a candidate.
+// take counts a picked candidate against the lane's concurrency, rate limit and order keys, and against those of the
+// lane that it compensates for.
 func (l *Lane) take(c Candidate) {
 	if l == nil {
 		return
@@ -175,7 +179,8 @@ func (l *Lane) take(c Candidate) {
 	l.Compensated.take(c)
 }
 
-// takeNamed uses up the room for a candidate in the named limits. A compensation counts once, so this leaves the other lane alone.
+// takeNamed counts a picked candidate against the lane's named limits. A compensation counts only once there, so the
+// lane that it compensates for is left alone.
 func (l *Lane) takeNamed(c Candidate) {
 	for _, a := range l.Limits {
 		a.Jobs--
@@ -185,7 +190,7 @@ func (l *Lane) takeNamed(c Candidate) {
 	}
 }
 
-// Claim leases an item that was picked to a worker.
+// Claim leases a picked item to the request's worker, which begins a new attempt and a new epoch.
 func Claim(i Item, r occurrence.ClaimOccurrences, now time.Time) Item {
 	i = withLostLease(i)
 	i.State, i.Worker, i.LeaseUntil, i.DueAt = occurrence.InProgress, r.Worker, now.Add(lease(r.Lease)), time.Time{}
@@ -202,8 +207,9 @@ func Claim(i Item, r occurrence.ClaimOccurrences, now time.Time) Item {
 	return i
 }
 
-// Void takes a lease away that has ended, because another job gets its place in a named limit. It can't be renewed or settled any more.
-// Otherwise the item stays as it is, so the next claim takes it over like any other whose worker is gone.
+// Void revokes an expired lease, because another job gets its slot in a named limit. The lease can't be renewed or
+// settled any more. Otherwise the item stays as it is, so the next claim takes it over like any other whose worker is
+// gone.
 func Void(i Item) Item {
 	i.Epoch++
 	i.IsVoided = true
@@ -221,10 +227,11 @@ func Exhaust(i Item, now time.Time) Item {
 	return i
 }
 
-// withLostLease notes the attempt of a worker that has never said how it has ended, if there is one.
+// withLostLease adds a lost lease to the item's failure log, if its last worker has never reported an outcome.
 //
-// Any crash or deployment can cost a healthy job one lease. The job is failing only if two attempts in a row lose theirs, with no step
-// stored by the second one. LastError stays as it is, because programs rely on it being an error of their handler until the quarantine.
+// Any crash or deployment can cost a healthy job one lease. The job counts as failing only if two attempts in a row
+// lose theirs, and the second one has stored no step. LastError stays as it is, because programs rely on it being an
+// error of their handler until the quarantine.
 func withLostLease(i Item) Item {
 	if i.State != occurrence.InProgress {
 		return i
@@ -242,14 +249,16 @@ func withLostLease(i Item) Item {
 	return i
 }
 
-// A rotation has the candidates of one queue that [DecideClaim] has not looked at yet.
+// A rotation has the candidates of one queue that [DecideClaim] has not considered yet. It serves job kinds with
+// different KindTurn values round-robin.
 type rotation struct {
 	queue int64
 	turn  uint64
-	kinds [][]Pick // the sorted candidates of each [Lane].KindTurn that has any, the next one first
+	kinds [][]Pick // the sorted candidates, grouped by [Lane].KindTurn; the group to serve next is first
 }
 
-// candidatesByQueue returns the queues that have candidates, in the order of their turns.
+// candidatesByQueue groups the lanes' candidates by queue, and returns the queues in the order in which they are
+// served. If after is not nil, it leaves out the candidates up to that one.
 func candidatesByQueue(lanes []*Lane, after *Candidate) []*rotation {
 	byQueue := map[int64]*rotation{}
 	for _, l := range lanes {
@@ -291,12 +300,12 @@ func (r *rotation) indexOf(l *Lane) int {
 
 func (r *rotation) isEmpty() bool { return len(r.kinds) == 0 }
 
-// priority returns the highest that is left.
+// priority returns the highest priority among the queue's remaining candidates.
 func (r *rotation) priority() int {
 	return slices.MaxFunc(r.kinds, func(a, b []Pick) int { return cmp.Compare(a[0].Priority, b[0].Priority) })[0].Priority
 }
 
-// pop removes the next candidate with the highest priority.
+// pop removes and returns the next candidate that has the given priority, which must be the queue's highest.
 func (r *rotation) pop(priority int) Pick {
 	i := slices.IndexFunc(r.kinds, func(kind []Pick) bool { return kind[0].Priority == priority })
 	next := r.kinds[i][0]
@@ -307,7 +316,7 @@ func (r *rotation) pop(priority int) Pick {
 	return next
 }
 
-// sendToBack follows a pick from a lane.
+// sendToBack moves a lane's group of candidates to the end of the round-robin. Call it after a pick from that lane.
 func (r *rotation) sendToBack(l *Lane) {
 	if i := r.indexOf(l); i >= 0 {
 		served := r.kinds[i]

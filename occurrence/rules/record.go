@@ -13,15 +13,15 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
-// A Trigger is one revision of a trigger with its compiled schema. The zero value stands for a trigger that is not registered.
-// It is safe for concurrent use, and a revision never changes, so an adapter can keep it.
+// A Trigger is one revision of a trigger with its compiled schema. The zero value stands for a trigger that is not
+// registered. It is safe for concurrent use, and a revision never changes, so an adapter can keep it.
 type Trigger struct {
 	revision uint32
 	schema   *jsonschema.Schema
 }
 
-// CompileTrigger compiles a revision that was registered. For the zero definition, it returns the zero Trigger. It returns an error
-// only if the stored schema is damaged.
+// CompileTrigger compiles a revision that was registered. For the zero definition, it returns the zero Trigger. It
+// returns an error only if the stored schema is damaged.
 func CompileTrigger(d trigger.Definition) (Trigger, error) {
 	if d.Revision == 0 {
 		return Trigger{}, nil
@@ -43,21 +43,23 @@ func (t Trigger) PrepareTick(scope countersign.Scope, r occurrence.Record) Prepa
 	return Prepare(scope, r, t.schema, t.revision, true)
 }
 
-// A Prepared is a record that was checked against its trigger, if that is registered.
+// A Prepared is a record that was validated and got its id, ready for [DecideRecord]. Its payload was also checked
+// against the schema of its trigger, if that is registered.
 type Prepared struct {
 	occurrence.Record
 	ID       string
-	Revision uint32 // of the trigger that it was checked with, or 0
-	Err      error  // of its form, or a violation of the schema
+	Revision uint32 // the trigger's revision whose schema was applied, or 0 if there is none
+	Err      error  // why the record is malformed, or how its payload violates the schema
 
-	HasGeneratedID bool // see [Item]; the caller of Prepare sets it
+	HasGeneratedID bool // the library has generated the id: see [Item]; the caller of Prepare sets it
 
-	form bool // Err is that of the form
-	sum  [32]byte
+	form bool     // the record is malformed, so it has no ID
+	sum  [32]byte // the hash of the payload's canonical form
 }
 
-// Prepare checks a record. schema is that of the trigger's revision, or nil if there is none. tick
-// says that a schedule records it. Only the library can make such a schema, so an adapter calls [Trigger.Prepare].
+// Prepare validates a record, and computes its id and the hash of its payload. schema is that of the trigger's
+// revision, or nil if there is none. tick says that the record is a schedule's tick. Only the library can make such a
+// schema, so an adapter calls [Trigger.Prepare].
 func Prepare(scope countersign.Scope, r occurrence.Record, schema *jsonschema.Schema, revision uint32, tick bool) Prepared {
 	r.Kind = cmp.Or(r.Kind, occurrence.Application)
 	p := Prepared{Record: r, Revision: revision}
@@ -89,14 +91,16 @@ func Prepare(scope countersign.Scope, r occurrence.Record, schema *jsonschema.Sc
 	return p
 }
 
-// Malformed reports whether the record can't be looked up, because of its form.
+// Malformed reports whether the record has failed its Check. It then has no ID, so the store can't look it up.
 func (p Prepared) Malformed() bool { return p.form }
 
-// DecideRecord decides about a record. existing is the item with its id, or nil. revision is the newest one of its trigger, or 0 if
-// that is not registered. If the record is new, the result is the item to insert, which shares the record's payload. The store still
-// gives it a Number that is greater than all earlier ones, and the Cause that [countersign.CauseOf] returns for the request's context.
+// DecideRecord decides whether a record is a new job, a duplicate or an error. existing is the item with its id, or
+// nil. revision is the newest one of its trigger, or 0 if that is not registered. If the record is new, the result is
+// the item to insert, which shares the record's payload. The store still gives it a Number that is greater than all
+// earlier ones, and the Cause that [countersign.CauseOf] returns for the request's context.
 //
-// The rule only copies a unique key. A store with [UniqueKeys] looks for the item that holds it: see [Item.HoldsUniqueKey].
+// The rule only copies a unique key. A store with [UniqueKeys] looks for the item that holds it: see
+// [Item.HoldsUniqueKey].
 func DecideRecord(existing *Item, revision uint32, scope countersign.Scope, p Prepared, now time.Time) (*Item, occurrence.Recorded) {
 	scope = cmp.Or(scope, countersign.DefaultScope())
 	switch {
@@ -130,7 +134,7 @@ func DecideRecord(existing *Item, revision uint32, scope countersign.Scope, p Pr
 	return i, occurrence.Recorded{ID: p.ID}
 }
 
-// limitDelay makes a new item due no later than maxDelay after a time. 0 is no limit.
+// limitDelay caps a new item's due time at since plus maxDelay. A maxDelay of 0 is no limit.
 func (i *Item) limitDelay(since time.Time, maxDelay time.Duration) {
 	latest := since.Add(maxDelay).Truncate(time.Microsecond)
 	if maxDelay > 0 && latest.Before(i.DueAt) {
@@ -146,16 +150,16 @@ const Replacer = "countersign"
 // does not: it may have read the old rows already.
 func (i Item) HoldsUniqueKey() bool { return i.State == occurrence.Waiting && i.Epoch == 0 }
 
-// Replace cancels the item that holds the unique key of a new one.
+// Replace cancels a waiting item, because the new job byID has its unique key and replaces it.
 func Replace(i Item, byID string, now time.Time) Item {
 	i.CancelledBy = occurrence.Act{Operator: Replacer, Reason: "replaced by job " + byID, At: now}
 	i.end(occurrence.Cancelled, now)
 	return i
 }
 
-// CanTakePlace reports whether a new item goes where the one that it replaces has waited, and not to the end of the queue. A record
-// with a delay or a time asks for a later start, and an item must not get ahead of the earlier ones with another order key. An item that
-// is not due has a place only among those with its order key.
+// CanTakePlace reports whether a new item inherits the queue position of the one that it replaces, instead of going to
+// the end. It doesn't if its record has a delay or a time, which asks for a later start, or if it would overtake
+// earlier items of another order key. An item that is not due has a position only among those with its order key.
 func CanTakePlace(added, replaced Item) bool {
 	if !added.NotBefore.IsZero() {
 		return false
@@ -166,8 +170,8 @@ func CanTakePlace(added, replaced Item) bool {
 	return !replaced.DueAt.After(added.RecordedAt)
 }
 
-// TakePlace returns a new item with the times of the one that it replaces, so that it is as old as the work that it stands for. Its
-// number is the one before, which must be free.
+// TakePlace moves a new item to the queue position of the one that it replaces. It gets that item's times, so that it
+// is as old as the work that it stands for. It also gets the preceding Number, which must be free.
 func TakePlace(added, replaced Item) Item {
 	added.Number = replaced.Number - 1
 	added.RecordedAt = replaced.RecordedAt
@@ -182,9 +186,9 @@ func TakePlace(added, replaced Item) Item {
 
 // Succeed returns a new item as the successor of one that it replaces. maxDelay is that of its record.
 //
-// The successor continues the wait that the first item of the chain has begun. A due time alone would not end that wait: items of one
-// priority are claimed in the order of their recording, so behind a backlog each successor would be replaced before its turn. An
-// overdue one therefore gets the next higher priority.
+// The successor continues the wait that the first item of the chain has begun. A due time alone would not end that
+// wait: items of one priority are claimed in the order of their recording, so behind a backlog each successor would be
+// replaced before its turn. An overdue one therefore gets the next higher priority.
 func Succeed(added, replaced Item, maxDelay time.Duration) Item {
 	added.FirstRecordedAt = cmp.Or(replaced.FirstRecordedAt, replaced.RecordedAt)
 	added.limitDelay(added.FirstRecordedAt, maxDelay)
