@@ -8,6 +8,8 @@ import (
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/internal/deferred"
+	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
 // Each command costs a round trip, and the server more time than a write in it. So [Store.InTx] holds back what its requests
@@ -125,4 +127,147 @@ func (t *Tx) finish(ctx context.Context, ofBody error) error {
 		return t.s.checkLayoutUnchanged(ctx) // as the engine does after a request
 	}
 	return nil
+}
+
+// A joinedRequest is the [driver.Tx] of one request in a user's transaction. It can't commit, and so it is no [driver.Guesser].
+type joinedRequest struct {
+	driver.Tx
+	transaction *transaction
+	state       *txState
+}
+
+var (
+	_ deferred.Tx    = joinedRequest{}
+	_ deferred.Trier = joinedRequest{}
+)
+
+// CanDefer implements [deferred.Tx].
+func (r joinedRequest) CanDefer() bool { return r.state.mayDefer && r.state.rerun.IsPossible() }
+
+// HasChanged implements [deferred.Tx].
+func (r joinedRequest) HasChanged(table *driver.Table) bool {
+	return slices.Contains(r.state.changed, table)
+}
+
+// Write implements [driver.Tx].
+func (r joinedRequest) Write(ctx context.Context, writes ...driver.Write) error {
+	for _, w := range writes {
+		if w.Len() > 0 {
+			r.noteChange(w.Table)
+		}
+	}
+	return r.Tx.Write(ctx, writes...)
+}
+
+// DeleteAll implements [driver.Tx].
+func (r joinedRequest) DeleteAll(ctx context.Context, table *driver.Table, key ...any) (int, error) {
+	r.noteChange(table)
+	return r.Tx.DeleteAll(ctx, table, key...)
+}
+
+func (r joinedRequest) noteChange(table *driver.Table) {
+	if !r.HasChanged(table) {
+		r.state.changed = append(r.state.changed, table)
+	}
+}
+
+// Defer implements [deferred.Tx]. It is no [deferred.Comparer], because no write of a bulk can depend on another one.
+func (r joinedRequest) Defer(insert deferred.Insert) {
+	if !slices.Contains(r.state.assumed, insert.Assumed) {
+		r.state.assumed = append(r.state.assumed, insert.Assumed)
+	}
+	for _, read := range insert.Assumed.Reads() {
+		r.state.held.expect(read)
+	}
+	r.transaction.queued = append(r.transaction.queued, insert.Rows...)
+	r.transaction.wrote = true
+}
+
+// CanTry implements [deferred.Trier].
+func (r joinedRequest) CanTry() bool { return r.CanDefer() }
+
+// Try implements [deferred.Trier]. A failed write would end the transaction, so Try only sends probes, for the
+// assumptions and for the keys of all rows. They see the snapshot that a read would, at a fraction of its cost. The
+// rows are then held back like other writes.
+func (r joinedRequest) Try(ctx context.Context, insert deferred.Insert) (isInserted bool, _ error) {
+	t := r.transaction
+	if err := t.flush(ctx); err != nil {
+		return false, err
+	}
+	b := t.newBulk()
+	var present, absent []*probe
+	if insert.Assumed != nil {
+		for _, read := range insert.Assumed.Reads() {
+			required, forbidden := filtersOfExpected(read)
+			present = append(present, b.probe(read.Table, anywhere, required))
+			if forbidden != nil {
+				absent = append(absent, b.probe(read.Table, anywhere, forbidden))
+			}
+		}
+	}
+	for _, w := range insert.Rows {
+		for i := range w.Len() {
+			absent = append(absent, b.probe(w.Table, anywhere, byID(placeOf(w.Table, w.Row(i)[:w.Table.Key]...))))
+		}
+	}
+	if err := t.send(ctx, b); err != nil {
+		return false, err
+	}
+	if slices.ContainsFunc(present, func(p *probe) bool { return p.isAbsent }) ||
+		slices.ContainsFunc(absent, func(p *probe) bool { return !p.isAbsent }) {
+		return false, nil
+	}
+	return true, t.Write(ctx, insert.Rows...)
+}
+
+func (t *Tx) hasAssumed() bool { return len(t.assumed) > 0 }
+
+// hasAssumedWrongly reports whether the transaction has failed in a way that a wrong assumption would cause.
+func (t *Tx) hasAssumedWrongly() bool {
+	_, isRace := errors.AsType[*racedError](t.cause)
+	return isRace && t.hasAssumed()
+}
+
+// canDefer reports whether the first run of a body may defer inserts. In the sharded layout, their checks would bring the
+// shard of the common rows into each transaction. A clock of the user's can stand still, and then can't number new rows.
+func (s *Store) canDefer() bool { return !s.isSharded() && s.options.Clock == nil }
+
+// expect makes the bulk fail unless the only look-up of a read finds the row that it has in Found, before any other.
+func (b *bulk) expect(r *driver.Read) {
+	required, forbidden := filtersOfExpected(r)
+	b.require(r.Table, required)
+	if forbidden != nil {
+		b.forbid(r.Table, forbidden)
+	}
+}
+
+// filtersOfExpected returns a filter that must match for [bulk.expect], and nil or one that must not. The read goes
+// along the primary key, and shows the columns of the key that the look-up lacks.
+func filtersOfExpected(r *driver.Read) (required, forbidden bson.D) {
+	t := r.Table
+	key := make([]any, t.Key)
+	copy(key, r.LookUps.Row(0)[:r.Equal])
+	var fields bson.D
+	for i, c := range r.Shown() {
+		if c < t.Key {
+			key[c] = r.Found.Values[i]
+		} else {
+			fields = append(fields, bson.E{Key: t.Columns[c].Name, Value: r.Found.Values[i]}) // null is also what is not there
+		}
+	}
+	if r.Index != nil || r.After > 0 || slices.Contains(key, nil) {
+		panic("mongo: an expected row of " + t.Name + " is not found by its primary key")
+	}
+	id := placeOf(t, key...)
+	row := append(byID(id), fields...)
+	if r.Single() {
+		return row, nil
+	}
+	start := placeOf(t, key[:r.Equal]...)
+	upToRow := span{low: start, high: beyond(id)}
+	if r.Descending {
+		upToRow = span{low: id, high: beyond(start)}
+	}
+	// One filter finds both an earlier row and other values in this one, since each that is more than an _id needs a plan.
+	return byID(id), bson.D{{Key: "_id", Value: upToRow.filter()}, {Key: "$nor", Value: bson.A{row}}}
 }

@@ -4,10 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
@@ -350,4 +355,210 @@ func (c *sharder) save(ctx context.Context, progress shardingProgress) error {
 		return &racedError{err: errMismatch}
 	}
 	return err
+}
+
+// Each page of the conversion to the sharded layout commits together with the progress. So a process that has fallen behind
+// another one writes nothing.
+
+// copyPage copies the documents that follow the progress. They keep their _id and all their fields.
+func (c *sharder) copyPage(ctx context.Context, progress shardingProgress) error {
+	ctx, cancel := context.WithTimeout(ctx, openTimeout)
+	defer cancel()
+	page, err := readPageAfter(ctx, c.old[progress.Stage-copyingRows], progress.After)
+	if err != nil {
+		return err
+	}
+	if len(page) == 0 {
+		return c.save(ctx, progress.nextStage(progress.Stage+1))
+	}
+	copies, err := c.copiesOf(ctx, page)
+	if err != nil {
+		return err
+	}
+	progress.After = idOf(page[len(page)-1])
+	progress.Copied += int64(len(copies))
+	return c.commitPage(ctx, progress, func(ctx context.Context) error {
+		_, err := c.sharded.InsertMany(ctx, copies, options.InsertMany().SetOrdered(false))
+		return err
+	})
+}
+
+func (c *sharder) copiesOf(ctx context.Context, page []bson.Raw) ([]bson.D, error) {
+	tables := map[string]*driver.Table{}
+	for _, t := range engine.Tables() {
+		tables[t.Name] = t
+	}
+	rows := make([]fragment, len(page))
+	for i, document := range page {
+		name, _, _ := strings.Cut(idOf(document), "\x00")
+		if tables[name] == nil {
+			return nil, unknownDocument(document)
+		}
+		row, err := fragmentOf(tables[name], document)
+		if err != nil {
+			return nil, fmt.Errorf("document %q: %w", idOf(document), err)
+		}
+		rows[i] = row
+	}
+	if err := c.directory.resolve(ctx, rows); err != nil {
+		return nil, err
+	}
+	copies := make([]bson.D, len(page))
+	for i, document := range page {
+		elements, err := document.Elements()
+		if err != nil {
+			return nil, err
+		}
+		for _, e := range elements {
+			copies[i] = append(copies[i], bson.E{Key: e.Key(), Value: e.Value()})
+		}
+		p := c.directory.place(rows[i])
+		copies[i] = append(p.narrow(copies[i]), uniqueFlag(rows[i].table, p)...)
+	}
+	return copies, nil
+}
+
+// comparePage deletes the copies after the progress whose old documents are gone.
+func (c *sharder) comparePage(ctx context.Context, progress shardingProgress) error {
+	ctx, cancel := context.WithTimeout(ctx, openTimeout)
+	defer cancel()
+	page, err := readPageAfter(ctx, c.sharded, progress.After)
+	if err != nil {
+		return err
+	}
+	if len(page) == 0 {
+		return c.save(ctx, progress.nextStage(counting))
+	}
+	gone := map[string]bool{}
+	for _, document := range page {
+		gone[idOf(document)] = true
+	}
+	all := byIDs(gone)
+	for _, collection := range c.old {
+		var present []string
+		if err := collection.Distinct(ctx, "_id", all).Decode(&present); err != nil {
+			return err
+		}
+		for _, id := range present {
+			delete(gone, id)
+		}
+	}
+	progress.After = idOf(page[len(page)-1])
+	progress.Copied -= int64(len(gone))
+	return c.commitPage(ctx, progress, func(ctx context.Context) error {
+		_, err := c.sharded.DeleteMany(ctx, byIDs(gone))
+		return err
+	})
+}
+
+func (c *sharder) commitPage(ctx context.Context, progress shardingProgress, write func(context.Context) error) error {
+	return c.store.once(ctx, writingOptions(), nil, func(ctx context.Context) error {
+		ctx, cancel := patient(ctx)
+		defer cancel()
+		if err := c.save(ctx, progress); err != nil {
+			return err
+		}
+		return write(ctx)
+	})
+}
+
+// readPageAfter returns the next documents in the order of their _id.
+func readPageAfter(ctx context.Context, collection *mongo.Collection, after string) (page []bson.Raw, err error) {
+	cursor, err := collection.Find(ctx, bson.M{"_id": bson.M{"$gt": after}}, options.Find().SetSort(idIndex).SetLimit(conversionPageRows))
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = cursor.Close(ctx) }()
+	for size := 0; size < conversionPageBytes && cursor.Next(ctx); size += len(cursor.Current) {
+		page = append(page, slices.Clone(cursor.Current))
+	}
+	return page, cursor.Err()
+}
+
+func idOf(document bson.Raw) string { return document.Lookup("_id").StringValue() }
+
+func byIDs(ids map[string]bool) bson.M {
+	return bson.M{"_id": bson.M{"$in": slices.AppendSeq([]string{}, maps.Keys(ids))}}
+}
+
+// Until the stage emptying, the old collections have all records. So a conversion that can't go on is undone:
+//
+//  1. The progress gets the stage undoing. Its new revision stops each page that another process is copying.
+//  2. The copies are deleted, because erasure would not reach them.
+//  3. The old collections lose their validators.
+//  4. The layout's document is deleted, and the store can be opened.
+//
+// Steps 2 and 3 can't commit together with the progress. If a slow process repeated them after a new conversion had begun, that one
+// would lose records. So only one process undoes at a time. It holds a lease, which it renews by saving the progress, and its commands
+// end with that lease. Others take over only after they have seen no renewal for twice as long. No two clocks are compared.
+
+// undoLease is how long a process may undo before it saves the progress again.
+const undoLease = 30 * time.Second
+
+// giveUp undoes the conversion after a failure that would come again, and returns that failure.
+func (c *sharder) giveUp(ctx context.Context, progress shardingProgress, cause *store.UnusableError) error {
+	if err := c.checkPrivileges(ctx); err != nil { // or else the copies would be lost, and the store still closed
+		return err
+	}
+	if err := c.undo(ctx, progress); err != nil {
+		return err
+	}
+	return &store.UnusableError{Reason: "the conversion was undone, and the store can be used as before: " + cause.Reason, Err: cause.Err}
+}
+
+// undo returns a [*racedError] if the stored progress has another revision.
+func (c *sharder) undo(ctx context.Context, progress shardingProgress) error {
+	progress = progress.nextStage(undoing)
+	progress.Lease = undoLease
+	for {
+		leased, cancel := context.WithTimeout(ctx, undoLease)
+		err := c.save(leased, progress)
+		if err != nil {
+			cancel()
+			return err
+		}
+		progress.Revision++
+		err = c.reopen(leased, progress.Revision)
+		cancel()
+		if needsMoreTime := mongo.IsTimeout(err) && ctx.Err() == nil; !needsMoreTime {
+			return err
+		}
+	}
+}
+
+// reopen does the steps 2 to 4. If its context ends, the copies that it has deleted stay deleted.
+func (c *sharder) reopen(ctx context.Context, revision int64) error {
+	if _, err := c.sharded.DeleteMany(ctx, bson.D{}); err != nil {
+		return fmt.Errorf("deleting the copies: %w", err)
+	}
+	for _, collection := range c.old {
+		if err := c.store.modify(ctx, collection, bson.E{Key: "validator", Value: bson.D{}}); err != nil {
+			return err
+		}
+	}
+	_, err := c.store.schema.DeleteOne(ctx, layoutAt(revision))
+	return err
+}
+
+// awaitUndo waits for the process that undoes the conversion. If that has stopped, it takes its place.
+func (c *sharder) awaitUndo(ctx context.Context, progress shardingProgress) error {
+	for began := time.Now(); time.Since(began) < 2*progress.Lease; {
+		if !pause(ctx, conversionPause) {
+			return ctx.Err()
+		}
+		found, err := c.store.readLayout(ctx)
+		if err != nil || found == nil || found.Progress.Revision != progress.Revision {
+			return err
+		}
+	}
+	return c.undo(ctx, progress)
+}
+
+// isFrozen reports whether an old collection refuses all writes.
+func (c *sharder) isFrozen(ctx context.Context) (bool, error) {
+	frozen, err := c.store.Database().ListCollectionSpecifications(ctx, bson.M{
+		"name":                     bson.M{"$in": bson.A{c.old[0].Name(), c.old[1].Name()}},
+		"options.validator.layout": refuseWrites[0].Value,
+	})
+	return len(frozen) > 0, err
 }
