@@ -1,6 +1,7 @@
 package sample
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -8,7 +9,9 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/trigger"
 )
 
 // FirstFence is the fence with which the cases create owners. It is neither the smallest nor the
@@ -150,3 +153,26 @@ var LedgerTerms = ack.Terms{Version: 1, Effect: ack.ExternalWithKey, AttemptLimi
 func Admission(key string, version uint32, content string) ack.AdmitDelivery {
 	return ack.AdmitDelivery{Key: key, Fingerprints: []ack.Fingerprint{ack.FingerprintOf(version, content)}, Delivery: "delivery", Terms: LedgerTerms}
 }
+
+// Queue is the scope of the cases' jobs.
+var Queue = countersign.Application(Shop.EventStore)
+
+// RegisterTriggers returns a request for the event store of [Shop].
+func RegisterTriggers(all ...trigger.Trigger) trigger.RegisterTriggers {
+	return trigger.RegisterTriggers{EventStore: Shop.EventStore, Triggers: all}
+}
+
+// AnyPayload returns a trigger that accepts any JSON.
+func AnyPayload(id string) trigger.Trigger { return trigger.Trigger{ID: id, Schema: []byte(`true`)} }
+
+// WorkOf returns a request that records work, one piece for each id.
+func WorkOf(scope countersign.Scope, trigger string, ids ...string) occurrence.RecordOccurrences {
+	r := occurrence.RecordOccurrences{Scope: scope}
+	for _, id := range ids {
+		r.Records = append(r.Records, occurrence.Record{Trigger: trigger, IdempotencyID: id, Payload: []byte(`{"of": "` + id + `"}`)})
+	}
+	return r
+}
+
+// ErrHandler is the error of a handler or a step that fails.
+var ErrHandler = errors.New("the handler fails")

@@ -3,7 +3,9 @@ package suite
 import (
 	"context"
 	"net"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
@@ -93,4 +95,72 @@ func (h Harness) LimitRounds(usual int) int {
 		return min(usual, h.Rounds)
 	}
 	return usual
+}
+
+// Clock is the clock of a case. It moves only if the case moves it.
+type Clock struct {
+	mu  sync.Mutex
+	now time.Time
+}
+
+// NewClock returns a clock at the time that [Clock.Reset] sets.
+func NewClock() *Clock {
+	c := &Clock{}
+	c.Reset()
+	return c
+}
+
+// Reset sets a time with a fraction of a microsecond, which the store must truncate. The first fence
+// of an observer is the time in microseconds, so here it is 1.
+func (c *Clock) Reset() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.now = time.Unix(0, 1_567).UTC()
+}
+
+// Now implements [countersign.Clock].
+func (c *Clock) Now() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.now
+}
+
+// Pass moves the clock.
+func (c *Clock) Pass(d time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.now = c.now.Add(d)
+}
+
+// CommitFaults are the faults of a handle. They can be asked from any goroutine.
+type CommitFaults struct {
+	sync.Mutex
+	refused, lost error // of each commit
+	dead          error // of each call
+	commits       int   // since they were set
+}
+
+// Set replaces the faults, and counts the commits anew.
+func (f *CommitFaults) Set(refused, lost, dead error) {
+	f.Lock()
+	defer f.Unlock()
+	f.refused, f.lost, f.dead, f.commits = refused, lost, dead, 0
+}
+
+// Ask is the value for [OpenOptions.Faults].
+func (f *CommitFaults) Ask(commits bool) (refused, lost error) {
+	f.Lock()
+	defer f.Unlock()
+	if f.dead != nil || !commits {
+		return f.dead, nil
+	}
+	f.commits++
+	return f.refused, f.lost
+}
+
+// Asked returns the number of commits since the faults were set.
+func (f *CommitFaults) Asked() int {
+	f.Lock()
+	defer f.Unlock()
+	return f.commits
 }

@@ -3,6 +3,8 @@ package events
 import (
 	"context"
 	"errors"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign/eventlog"
@@ -78,4 +80,32 @@ func createAgain(t suite.T, h suite.Harness) {
 		s.Send(model.Accepted, sample.Shop)
 	}
 	s.CompareAll()
+}
+
+// readTailDuringAppends reads the tail again and again while another handle appends. Without a filter, the last match
+// is always just below the next number, unless the store reads the two from different states.
+func readTailDuringAppends(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
+	s.Send(model.Accepted, sample.AppendOf(sample.Notes(1)...))
+	reader := s.DB.Handle()
+	var isDone atomic.Bool
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer isDone.Store(true)
+	wg.Go(func() {
+		defer suite.FailOnPanic(t)
+		for !isDone.Load() {
+			tail, err := reader.ReadTail(t.Context(), eventlog.ReadTail{Sequence: sample.Orders})
+			if !model.Answered(tail, err).IsTransient() && (err != nil || tail.Last+1 != tail.Next) {
+				t.Errorf("want Next and Last of a tail from one snapshot, got %+v, %v", tail, err)
+				return
+			}
+		}
+	})
+	for range h.LimitRounds(30) {
+		if got := s.UntilAnswered(sample.AppendOf(sample.Notes(1)...)); got.Err != nil && !got.IsTransient() {
+			t.Fatalf("append: %v", got.Err)
+		}
+	}
 }

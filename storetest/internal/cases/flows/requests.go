@@ -6,8 +6,11 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
@@ -228,5 +231,147 @@ func pruneFlows(w *flowWorld) {
 	}
 	if _, err := ref.Wait(w.Context(), w.store); !model.Is[*flow.NoResultError](err) {
 		w.Errorf("want no result of a pruned flow, got %v", err)
+	}
+}
+
+func cancelFlowInItsOwnStep(w *flowWorld) {
+	// withVerdict is code whose Tx writes a row, cancels its flow, and then returns verdict.
+	withVerdict := func(verdict error) flowCode {
+		return flowCode{order: func(f *flow.Run, id string) (string, error) {
+			_ = reserve(f, w.store)
+			_, err := flow.Tx(f, patientDB{w.store}, "check", func(ctx context.Context, tx session.OnceTx) (string, error) {
+				if err := writeRow(ctx, tx, id, "fraud"); err != nil {
+					return "", err
+				}
+				if err := cancelling(OrderFlow.Ref(id))(ctx, tx); err != nil {
+					return "", err
+				}
+				return "", verdict
+			})
+			if err != nil && !flow.IsFinal(err) {
+				return "", err
+			}
+			return ship(f, w.store, func() {})
+		}}
+	}
+	ref := w.start("cancelled")
+	w.work(withVerdict(nil))
+	w.expectEnd(ref, "", flow.ErrCancelled)
+	w.expectRows(ref, "stock", "fraud", "-stock")
+	if state := w.job(ref).State; state != occurrence.Cancelled {
+		w.Fatalf("the job of a flow that has cancelled itself is %s", state)
+	}
+
+	ref = w.start("rolled back")
+	w.work(withVerdict(errDeclined))
+	w.expectEnd(ref, "parcel", nil)
+	w.expectRows(ref, "stock", "parcel")
+}
+
+func cancelPollingFlow(w *flowWorld) {
+	for id, answer := range map[string]error{"polls": occurrence.NotYet(time.Hour, errors.New("not in stock")), "is held": errors.New("down")} {
+		ref := w.start(id)
+		code := flowCode{order: func(f *flow.Run, _ string) (string, error) {
+			_ = reserve(f, w.store)
+			return flow.Step(f, "ask", func(ctx context.Context, key string) (string, error) {
+				_, _ = w.book("question")(ctx, key)
+				return "", answer
+			}, flow.Attempts(1))
+		}}
+		w.work(code)
+		w.expectNotEnded(ref)
+		w.must("cancel", cancelling(ref)(w.Context(), w.store))
+		w.work(code)
+		w.expectEnd(ref, "", flow.ErrCancelled)
+		w.expectRows(ref, "stock", "-stock")
+		w.expectBooked("question")
+	}
+}
+
+// expectNotEnded wants Wait to say so when its time is over. It gives Wait more and more time, because a database that has not
+// answered yet may be blamed.
+func (w *flowWorld) expectNotEnded(ref flow.Ref[string]) {
+	w.Helper()
+	var err error
+	for limit := 50 * time.Millisecond; limit < suite.Patience(w); limit *= 2 {
+		ctx, cancel := context.WithTimeout(w.Context(), limit)
+		_, err = ref.Wait(ctx, w.store)
+		cancel()
+		if !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, countersign.ErrRetryable) {
+			break
+		}
+		if strings.Contains(err.Error(), "has not ended") && !strings.Contains(err.Error(), "database") {
+			return
+		}
+	}
+	w.Fatalf("want a retryable deadline error which says that the flow has not ended, got %v", err)
+}
+
+// bookingCode books a charge, starts the child "box", and waits for a payment. The child books too, and waits for a payment of its own.
+func (w *flowWorld) bookingCode() flowCode {
+	return flowCode{
+		order: func(f *flow.Run, _ string) (string, error) {
+			_, _ = flow.Call(f, "charge", w.book("charge"), nil)
+			_, _ = partFlow.StartChild(f, "box", "box")
+			return PaidSignal.Await(f, "payment", 0)
+		},
+		part: func(f *flow.Run, _ string) (string, error) {
+			_, _ = flow.Call(f, "pack", w.book("pack"), nil)
+			return PaidSignal.Await(f, "payment", 0)
+		},
+	}
+}
+
+func boxOf(parent flow.Ref[string]) flow.Ref[string] {
+	return partFlow.Ref(jobstep.ChildID(jobOf(parent).ID, "box"))
+}
+
+// expectLeft lets two days pass, prunes, and wants so many jobs to be left.
+func (w *flowWorld) expectLeft(policy retention.Policy, want int, why string) {
+	w.Helper()
+	w.db.Clock.Pass(2 * sample.Day)
+	_, err := retention.PruneAll(w.Context(), w.store.Backend.(retention.Store), policy, nil)
+	w.must("prune", err)
+	page, err := w.store.ListOccurrences(w.Context(), occurrence.ListOccurrences{Scope: countersign.DefaultScope()})
+	w.must("list the jobs", err)
+	if len(page.Occurrences) != want {
+		w.Fatalf("want %d jobs, because %s; got %d", want, why, len(page.Occurrences))
+	}
+}
+
+func pruneChildren(w *flowWorld) {
+	policy := retention.Policy{Jobs: sample.Day}
+	code := w.bookingCode()
+	ref := w.start("order")
+	w.work(code)
+	w.send(boxOf(ref), "packed")
+	w.work(code)
+	w.expectLeft(policy, 2, "an unfinished flow keeps the id of its child")
+	w.send(ref, "paid")
+	w.work(code)
+	w.expectLeft(policy, 1, "only the id of the parent stays")
+	w.expectNoResult(ref)
+}
+
+func expireFlowIDs(w *flowWorld) {
+	policy := retention.Policy{Jobs: sample.Day, JobIDs: sample.Day}
+	code := w.bookingCode()
+	for range 2 {
+		ref, err := OrderFlow.Start(w.Context(), w.store, "order", &occurrence.RecordOptions{ID: "order"})
+		w.must("start a flow", err)
+		w.work(code)
+		w.expectBooked("charge", "pack")
+		w.expectWaiting(ref)
+		w.send(ref, "paid")
+		w.send(ref, "never read")
+		w.work(code)
+		w.expectLeft(policy, 2, "a flow keeps its id while its child is unfinished")
+		w.send(boxOf(ref), "packed")
+		w.work(code)
+		w.expectLeft(policy, 0, "their ids have expired")
+		w.expectCalls(0)
+		if _, isUnknown := errors.AsType[*flow.UnknownError](PaidSignal.Send(w.Context(), w.store, ref, "late")); !isUnknown {
+			w.Fatalf("a flow whose id has expired must be unknown")
+		}
 	}
 }

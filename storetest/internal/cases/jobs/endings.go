@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -176,4 +177,157 @@ func closeGivenUpJobs(t suite.T, h suite.Harness) {
 			}
 		}
 	}
+}
+
+// ProgressCases are about the place that a job keeps or frees when it fails.
+var ProgressCases = []suite.Case{
+	{Group: "queues", Name: "held_job_counts_nothing_and_keeps_its_key", Needs: []suite.Need{suite.NeedJobs}, Run: holdJob},
+	{Group: "queues", Name: "discarded_job_ends_and_frees_its_key", Needs: []suite.Need{suite.NeedJobs}, Run: discardJob},
+	{Group: "queues", Name: "compensation_keeps_its_order_key", Needs: []suite.Need{suite.NeedJobs, suite.NeedOrderKeys, suite.NeedGivingUp}, Run: compensateInOrder},
+	{Group: "queues", Name: "compensation_shares_the_limits_of_its_job", Needs: []suite.Need{suite.NeedJobs, suite.NeedGivingUp}, Run: compensateWithinLimits},
+}
+
+func holdJob(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	defined := occurrence.Definition{AttemptLimit: 1}
+	orderKey, behind := "", 0
+	if s.CanTest(suite.NeedOrderKeys) {
+		orderKey, behind = "key", 1
+	}
+	first := RecordJob(s, 0, occurrence.RecordOptions{ID: "first", OrderKey: orderKey})
+	for range behind {
+		RecordJob(s, 0, occurrence.RecordOptions{ID: "second", OrderKey: orderKey})
+	}
+	var since time.Time
+	for _, wait := range []time.Duration{time.Second, time.Hour, occurrence.LongestRetry} {
+		job := claimDefined(s, defined, 1, "when the held job is due")[0]
+		for range 2 { // as after a lost reply
+			failJob(s, occurrence.FailOccurrence{Lease: job.Lease, Error: "no fit", Hold: true})
+		}
+		o := readJob(s, first.ID)
+		if since.IsZero() {
+			since = o.HeldSince
+		}
+		if o.State != occurrence.Waiting || o.Attempt != 0 || o.LastError != "no fit" || since.IsZero() || !o.HeldSince.Equal(since) {
+			t.Fatalf("want the job held since %v without an attempt, got %+v", since, o)
+		}
+		claimDefined(s, defined, 0, "while the first job of the key is held")
+		s.DB.Clock.Pass(wait)
+	}
+	job := claimDefined(s, defined, 1, "after the longest interval")[0]
+	if err := job.Complete(t.Context(), s.Store.OccurrenceQueue); err != nil {
+		t.Fatalf("complete: %v", err)
+	}
+	if o := readJob(s, first.ID); !o.HeldSince.IsZero() {
+		t.Errorf("a completed job is held since %v", o.HeldSince)
+	}
+	claimDefined(s, defined, behind, "after the held job has ended")
+}
+
+// discardJob needs no operations, so it is the only case that leads a narrow adapter's job to the state Cancelled. An
+// adapter that was written before the field Discard quarantines the job instead, and passes too.
+func discardJob(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	var options occurrence.RecordOptions
+	if s.CanTest(suite.NeedOrderKeys) {
+		options.OrderKey = "key"
+	}
+	defined := occurrence.Definition{LiveLeases: 1} // so the next job also needs the slot of the discarded one
+	RecordJob(s, 1, options)
+	discarded := claimDefined(s, defined, 1, "before the job is discarded")[0]
+	next := RecordJob(s, 2, options)
+	for range 2 { // as after a lost reply
+		failJob(s, occurrence.FailOccurrence{Lease: discarded.Lease, Error: "obsolete", Never: true, Discard: true})
+	}
+	o := readJob(s, discarded.ID)
+	hasEnded := o.State == occurrence.Cancelled || o.State == occurrence.Quarantined
+	if !hasEnded || o.LastError != "obsolete" {
+		t.Fatalf("want the discarded job cancelled with its error, got %+v", o)
+	}
+
+	job := claimDefined(s, defined, 1, "after the job before it was discarded")[0]
+	if job.ID != next.ID {
+		t.Fatalf("after a job was discarded: want the next job %s, got %s", next.ID, job.ID)
+	}
+	if err := job.Complete(t.Context(), s.Store.OccurrenceQueue); err != nil {
+		t.Fatalf("complete: %v", err)
+	}
+	s.DB.Clock.Pass(occurrence.DefaultLease + occurrence.LongestRetry)
+	claimDefined(s, defined, 0, "long after the job was discarded")
+}
+
+// claimWithCompensations claims as a worker with OnGiveUp does. want are the ids, with "undo " before those of compensations.
+func claimWithCompensations(s *session.Session, d occurrence.Definition, when string, want ...string) []occurrence.Claimed {
+	s.Helper()
+	d.GivesUp = true
+	definitions := map[string]occurrence.Definition{"a": d, occurrence.GiveUpTrigger("a"): {}}
+	claimed, err := s.Store.ClaimOccurrences(s.Context(), occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: "w", Max: 100, Definitions: definitions})
+	var got []string
+	for _, job := range claimed {
+		if job.Trigger != "a" {
+			job.IdempotencyID = "undo " + job.IdempotencyID
+		}
+		got = append(got, job.IdempotencyID)
+	}
+	if err != nil || !slices.Equal(got, want) {
+		s.Fatalf("%s: want the jobs %q, got %q, %v", when, want, got, err)
+	}
+	return claimed
+}
+
+func completeJob(s *session.Session, job occurrence.Claimed) {
+	s.Helper()
+	if err := job.Complete(s.Context(), s.Store.OccurrenceQueue); err != nil {
+		s.Fatalf("complete a job: %v", err)
+	}
+}
+
+func compensateInOrder(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	d := occurrence.Definition{AttemptLimit: 1}
+	for i := range 3 {
+		RecordJob(s, 0, occurrence.RecordOptions{ID: fmt.Sprint(i), OrderKey: "key"})
+	}
+	job := claimWithCompensations(s, d, "at first", "0")[0]
+	failJob(s, occurrence.FailOccurrence{Lease: job.Lease})
+	undo := claimWithCompensations(s, d, "after a failure", "undo 0")[0]
+	RecordJob(s, 0, occurrence.RecordOptions{ID: "other", OrderKey: "other key"})
+	completeJob(s, claimWithCompensations(s, d, "while the compensation runs", "other")[0])
+	failJob(s, occurrence.FailOccurrence{Lease: undo.Lease})
+	claimWithCompensations(s, d, "while the compensation waits for its next attempt")
+	s.DB.Clock.Pass(occurrence.FirstRetry)
+	completeJob(s, claimWithCompensations(s, d, "when that is due", "undo 0")[0])
+
+	claimWithCompensations(s, d, "after the compensation", "1")
+	s.DB.Clock.Pass(2 * occurrence.DefaultLease)
+	undo = claimWithCompensations(s, d, "after a crash in the last attempt", "undo 1")[0]
+	failJob(s, occurrence.FailOccurrence{Lease: undo.Lease, Never: true})
+	job = claimWithCompensations(s, d, "after the compensation was quarantined", "2")[0]
+	if !s.CanTest(suite.NeedQueueOperations) {
+		return
+	}
+	if _, err := s.Store.RetryQuarantined(t.Context(), occurrence.RetryQuarantined{Scope: sample.Queue, ID: undo.ID, Operator: "ann"}); err != nil {
+		t.Fatalf("retry: %v", err)
+	}
+	claimWithCompensations(s, d, "while a job of its key runs")
+	completeJob(s, job)
+	claimWithCompensations(s, d, "after that job", "undo 1")
+}
+
+func compensateWithinLimits(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	d := occurrence.Definition{AttemptLimit: 1, LiveLeases: 1, RateLimit: occurrence.RateLimit{Count: 3, Period: time.Hour, Burst: 3}}
+	for i := range 3 {
+		RecordJob(s, 0, occurrence.RecordOptions{ID: fmt.Sprint(i)})
+	}
+	job := claimWithCompensations(s, d, "at first", "0")[0]
+	failJob(s, occurrence.FailOccurrence{Lease: job.Lease})
+	undo := claimWithCompensations(s, d, "with room for one", "undo 0")[0]
+	claimWithCompensations(s, d, "while the compensation runs")
+	completeJob(s, undo)
+	job = claimWithCompensations(s, d, "after the compensation", "1")[0]
+	failJob(s, occurrence.FailOccurrence{Lease: job.Lease})
+	claimWithCompensations(s, d, "after two jobs and a compensation have used up the rate")
+	s.DB.Clock.Pass(21 * time.Minute)
+	claimWithCompensations(s, d, "with one more token", "undo 1")
 }

@@ -2,13 +2,21 @@ package rows
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"maps"
+	"slices"
+	"sync"
 	"sync/atomic"
+	"time"
 
+	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/cases/outages"
 	"github.com/countersign/countersign/storetest/internal/model"
 	"github.com/countersign/countersign/storetest/internal/session"
 	"github.com/countersign/countersign/storetest/internal/suite"
+	"github.com/countersign/countersign/storetest/netfault"
 )
 
 // Cases test the main promise: a handler's rows, its follow-up job and its answer are committed together, or not
@@ -238,4 +246,167 @@ func writeRowsAfterTheEnd(s *rowSession) {
 		})
 		check("during the next transaction", busy, lateErr)
 	}
+}
+
+const (
+	RemedyOfEnd = "Later statements then commit by themselves, or begin a new transaction that is committed. " +
+		"After such an error, all later statements and the commit must fail, whatever the handler does: see engine.InTx and engine.Exec. " +
+		"If you use them already, no error has reached engine.Exec: make it fail when the connection has left its transaction."
+	CauseOfUnnoticedEnd = "the server has rolled the transaction back, and the backend has not noticed. " + RemedyOfEnd
+	CauseOfWrongKind    = "the driver returns the server's error as it is. Return a *store.BusyError for a conflict, and a *store.UnavailableError for a lost connection."
+)
+
+// endOnTheServer lets the server end the transaction in each way of the harness, at each position, with each reaction of the handler.
+func (way rowWay) endOnTheServer(s *rowSession) {
+	for _, name := range slices.Sorted(maps.Keys(s.hooks.Endings)) {
+		s.checkEnding(name)
+		for _, at := range s.positions(way) {
+			for _, r := range way.possible(allReactions, at) {
+				d := s.play(s.Context(), way, s.endingScript(name, at, r))
+				s.requireAnotherTry(d)
+			}
+		}
+	}
+}
+
+func (s *rowSession) endingScript(name string, at rowPosition, r reaction) rowScript {
+	end := s.hooks.Endings[name]
+	return rowScript{
+		event:    fmt.Sprintf("the server ends the transaction (%s)", name),
+		at:       at,
+		disturb:  func(ctx context.Context, tx store.Backend) error { return end(ctx, s.observer.Backend, tx) },
+		reaction: r,
+		cause:    CauseOfUnnoticedEnd,
+	}
+}
+
+// requireAnotherTry checks that once.Do, unless it has settled the message, tells its caller to try again.
+func (s *rowSession) requireAnotherTry(d *rowDelivery) {
+	s.Helper()
+	if d.message.way == throughOnceDo && !d.isAckSafe && !isWorthRepeating(d.err) {
+		s.failDelivery(d, "the error must match ErrRetryable or ErrUnknownOutcome", CauseOfWrongKind)
+	}
+}
+
+const (
+	CauseOfSecondEffect = "two transactions get past LockMessage at once, or the later one reads a snapshot from before the lock."
+	causeOfDeadlock     = "the server has rolled back the victim of the deadlock, and the backend has not noticed. " + RemedyOfEnd
+)
+
+// deliverRowsAtOnce delivers each message to several callers at the same time, in two processes.
+func deliverRowsAtOnce(s *rowSession) {
+	const callers = 4
+	handles := []*session.Handle{s.actor, s.observer}
+	for _, way := range s.ways() {
+		if way == throughAtomically {
+			continue // it knows no messages
+		}
+		for range s.hooks.LimitRounds(3) {
+			m := s.newMessage(way)
+			var wg sync.WaitGroup
+			for caller := range callers {
+				wg.Go(func() {
+					defer suite.FailOnPanic(s.T)
+					s.deliverUntilSettled(handles[caller%len(handles)], m)
+				})
+			}
+			wg.Wait()
+			s.verify(m, CauseOfSecondEffect)
+		}
+	}
+}
+
+// deadlockOnRows lets two handlers write the same two rows in opposite orders. Both ignore errors, so the victim goes on writing.
+//
+// It takes the last way that the backend has: a deadlock in a savepoint is the hardest to survive, and a server can take a second
+// to find each one.
+func deadlockOnRows(s *rowSession) {
+	ways := s.ways()
+	way := ways[len(ways)-1]
+	handles := [2]*session.Handle{s.actor, s.observer}
+	messages := [2]*rowMessage{s.newMessage(way), s.newMessage(way)}
+	written := [2]chan struct{}{make(chan struct{}), make(chan struct{})}
+	var wg sync.WaitGroup
+	for own, hd := range handles {
+		other := 1 - own
+		cross := func(ctx context.Context, tx store.Backend) error {
+			first := s.hooks.WriteRow(ctx, hd.Backend, tx, fmt.Sprint("contested-", own))
+			close(written[own])
+			awaitRival(written[other])
+			second := s.hooks.WriteRow(ctx, hd.Backend, tx, fmt.Sprint("contested-", other))
+			return errors.Join(first, second)
+		}
+		script := rowScript{event: "two handlers write two rows in opposite orders", at: justAfter(firstRow), disturb: cross, reaction: ignoresErrors}
+		wg.Go(func() {
+			defer suite.FailOnPanic(s.T)
+			s.deliver(s.Context(), hd, messages[own], script)
+		})
+	}
+	wg.Wait()
+	for i, m := range messages {
+		s.verifyAndRepeat(handles[i], m, causeOfDeadlock)
+	}
+}
+
+// awaitRival waits for the other handler, but not for long: if the database has one writer at a time, that can't begin.
+func awaitRival(hasWritten <-chan struct{}) {
+	due, stop := timer.Start(250 * time.Millisecond)
+	defer stop()
+	select {
+	case <-hasWritten:
+	case <-due:
+	}
+}
+
+// OutageCases belong to the groups that cut connections and kill the server, which authors run on a server of their own.
+var OutageCases = []suite.Case{
+	{Group: "wire", Name: "each_message_of_a_handler_with_rows_lost", Needs: []suite.Need{suite.NeedWire, suite.NeedRows, suite.NeedAnswers}, Run: loseEachMessageOfRows},
+	{Group: "kill", Name: "rows_and_answers_survive_together", Needs: []suite.Need{suite.NeedKill, suite.NeedRows, suite.NeedAnswers}, Run: killBetweenRows},
+}
+
+const (
+	CauseOfLostMessage = "after a lost connection, the transaction goes on with another one, or is reported as failed although its commit was sent."
+	causeOfKill        = "the user's table is less durable than the library's, or the transaction goes on with a new connection after the server is back."
+)
+
+// loseEachMessageOfRows loses each message that once.Do and its handler send, and each reply.
+func loseEachMessageOfRows(t suite.T, h suite.Harness) {
+	w := outages.NewWireSession(t, h)
+	s := newRowSession(w.DB)
+	for i, r := range []reaction{returnsErrors, ignoresErrors} {
+		w.LoseEach(fmt.Sprint("rows-", i), func(name string, _ *netfault.Fault) error {
+			m := &rowMessage{way: throughOnceDo, id: name}
+			d := s.deliver(t.Context(), w.Proxied, m, rowScript{event: "a message on the wire is lost", reaction: r})
+			s.verifyAndRepeat(s.actor, m, CauseOfLostMessage)
+			s.requireAnotherTry(d)
+			return d.err
+		})
+	}
+}
+
+// killBetweenRows kills the server after one message is answered, between the rows of the next one. Its handler goes on when the
+// server is back.
+func killBetweenRows(t suite.T, h suite.Harness) {
+	s := newRowSession(session.NewDatabase(t, h))
+	answered := s.newMessage(throughOnceDo)
+	s.deliverUntilSettled(s.actor, answered)
+
+	var killErr error
+	interrupted := s.newMessage(throughOnceDo)
+	d := s.deliver(t.Context(), s.actor, interrupted, rowScript{event: "the server is killed", at: justAfter(firstRow), reaction: ignoresErrors,
+		disturb: func(context.Context, store.Backend) error {
+			killErr = h.Kill(t.Context(), s.observer.Backend)
+			return nil
+		},
+	})
+	if killErr != nil {
+		t.Fatalf("Harness.Kill: %v", killErr)
+	}
+	s.requireDisturbance(d)
+
+	_ = s.db.Close() // closing a handle whose server was gone may fail
+	s.openHandles()
+	s.verifyAndRepeat(s.actor, answered, causeOfKill)
+	s.verifyAndRepeat(s.actor, interrupted, causeOfKill)
+	s.requireAnotherTry(d)
 }
