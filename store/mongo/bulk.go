@@ -294,8 +294,8 @@ func (b *bulk) runAll(ctx context.Context) error {
 	return nil
 }
 
-// This file sends the command bulkWrite. The client's BulkWrite does the same, but it sets up an encoder or a decoder for each
-// filter, document and result, which takes a fifth of the processor time that a message costs this process.
+// The store sends the command bulkWrite itself. The client's BulkWrite does the same, but it sets up an encoder or a
+// decoder for each filter, document and result, which takes a fifth of the CPU time that a message costs this process.
 
 // The server's limits for one command. That of its bytes leaves room for the fields of the session.
 const (

@@ -440,7 +440,8 @@ func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ..
 // Reserve implements [driver.Tx]. It inserts a document and deletes it again: another
 // transaction that does the same meanwhile fails, and begins again.
 //
-// In a user's transaction, the reservation goes with the request's next read, whose look-ups it can answer: see probe.go.
+// In a user's transaction, the reservation goes with the request's next read, whose look-ups it can answer: see
+// [probe].
 func (t *transaction) Reserve(ctx context.Context, name string) error {
 	if err := t.flush(ctx); err != nil {
 		return err

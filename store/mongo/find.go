@@ -23,7 +23,7 @@ type find struct {
 	limit       int
 	order       int
 	busy        map[string]bool // the _ids that reads with Skip leave out
-	only        []string        // if it is not nil, the range has just these places: see tickets.go
+	only        []string        // if it is not nil, the range has just these places: see optimist.go
 	isAscending bool            // the spans ascend, and don't overlap
 }
 
@@ -103,7 +103,7 @@ func spanOf(r *driver.Read, l lookUp) (one span, at string) {
 	if r.Below != nil && r.Below[l.of] != "" { // WiredTiger steps over deleted entries until it writes their page
 		one.high = placeOf(r.Table, append(slices.Clone(given[:r.Equal]), r.Below[l.of])...)
 	}
-	if r.Until != nil && !r.Lock { // for a read that locks, the hint bounds its offers: see tickets.go
+	if r.Until != nil && !r.Lock { // for a read that locks, the hint bounds its offers: see optimist.go
 		one.high = endOfUntil(r, l.of)
 	}
 	one.high = max(one.high, one.low) // a cursor can be past a hint, and joinAdjacent needs ends in order

@@ -15,10 +15,10 @@ import (
 // Each command costs a round trip, and the server more time than a write in it. So [Store.InTx] holds back what its requests
 // write, until one of them reads or the body returns. With one write of the handler's and a follow-up job, once.Do sends:
 //
-//  1. the reservation of the message, with probes for its answer and for the mark of pruning (probe.go);
+//  1. the reservation of the message, with probes for its answer and for the mark of pruning (see [probe]);
 //  2. a query for those of the two that exist, if any does;
 //  3. the handler's write;
-//  4. the job and the answer, with probes for the cached rows on which the job was decided (deferred.go);
+//  4. the job and the answer, with probes for the cached rows on which the job was decided;
 //  5. the commit.
 //
 // A job with an id must know at once whether it is new. Its probes are a command of their own: see [joinedRequest.Try].

@@ -160,8 +160,8 @@ func limitEach(byLookUp map[int][]found, window *find, limit int) (kept []found,
 }
 
 // A page is a range of a read with MaxBytes, such as the first messages of one key in a relay's claim. In a transaction
-// and on shards, pages can't be the parts of a union, so each would cost a round trip. This file lets them share
-// queries, like the windows of ranges.go. Each query is a plain find, which has no stages.
+// and on shards, pages can't be the parts of a union, so each would cost a round trip. So pages share queries,
+// like the windows above. Each query is a plain find, which has no stages.
 //
 // MaxBytes cuts a read in the order of its look-ups, whereas a query returns rows in the order of the index. So:
 //

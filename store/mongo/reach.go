@@ -20,9 +20,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 )
 
-// A snapshot of the whole cluster is fresh only if every shard was asked for its time: see routers.go. That costs more with each
-// shard. So in the sharded layout the transactions of the engine and of handlers begin narrow: each shard shows them the newest
-// state that it has when they first come to it. That is right for a request
+// A snapshot of the whole cluster is fresh only if every shard was asked for its time: see [Store.syncAllShards].
+// That costs more with each shard. So in the sharded layout the transactions of the engine and of handlers begin
+// narrow: each shard shows them the newest state that it has when they first come to it. That is right for a request
 //
 //   - that reads and locks in one partition, its home,
 //   - and reads common rows only aside: after the others, outside of the transaction, and without locking them. So they are at
@@ -164,8 +164,9 @@ func (s *Store) syncAllShards(ctx context.Context) error {
 	return err
 }
 
-// Most requests read the same few common rows aside: see reach.go. All of those are on one shard. So callers that want the same
-// rows share a read, and that shard's load grows with the number of processes, not with that of requests.
+// sharedReads lets callers that want the same common rows share a read. Most requests read the same few of them aside
+// (see [reach]), and all are on one shard. So that shard's load grows with the number of processes, and not with the
+// number of requests.
 //
 // A caller never takes the result of a read that had begun before it came.
 type sharedReads struct {

@@ -23,9 +23,9 @@ import (
 // A transaction of MongoDB belongs to a session, and not to a connection. So the server keeps the locks of a dead process for a minute.
 // The stores end such transactions for each other:
 //
-//  1. Before a store uses a session, it adds that to a list on the server: see sessions.go.
+//  1. Before a store uses a session, it adds that to a list on the server: see [listedSession].
 //  2. It writes its list again each second, with the server's time. A slow handler doesn't stop that.
-//  3. It looks for lists that have fallen silent, and ends their sessions: see silent.go.
+//  3. It looks for lists that have fallen silent, and ends their sessions: see [beater.endSilentSessions].
 //
 // A listed session runs only a transaction of the store's, which can be repeated, so a mistake loses nothing. A store
 // that has been idle for a while deletes its list, and stops.
@@ -176,7 +176,7 @@ func (h *heartbeat) stop(isDue func() bool) bool {
 	return true
 }
 
-// This file keeps the sessions on a [heartbeat]'s list apart from the user's.
+// The store keeps the sessions on a [heartbeat]'s list apart from the user's.
 //
 // Other stores can kill a listed session at any time, with all its queries and cursors. And EndSession puts a
 // session's id into the driver's pool, from which the user's next operation takes it. So the invariant is that the
@@ -417,7 +417,7 @@ func endSessions(sessions []*mongo.Session) {
 	}
 }
 
-// This file has the commands of a [heartbeat].
+// A [beater] sends the commands of a [heartbeat].
 //
 // A list is silent if its last write was five beats ago. Three were too few for live processes on an overloaded machine. But all lists
 // look silent after a failover, a stall of the server, or a pause of the process that looks. So a store judges only after so many of its

@@ -61,7 +61,7 @@ const (
 	comparing                          // deletes their copies, and counts again
 	emptying                           // replaces the old collections with empty ones
 	shardingDone
-	undoing // in place of the next stage, after a failure: see shard_undo.go
+	undoing // in place of the next stage, after a failure: see sharder.undo
 )
 
 // shardingProgress is the stored state of the conversion.

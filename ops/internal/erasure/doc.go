@@ -11,8 +11,8 @@
 // An erasure stores no progress. It erases each record before the one that leads to it, and keeps a record that is the only link to one
 // that stays. So a new search finds the rest after a crash. Only the decision to keep a listed record is stored, in the audit log.
 //
-// search.go and read.go build the graph of records, and the [planner] walks it. batches.go, caller.go and parts.go protect the records
-// that serve others too. text.go has the sentences for the operator.
+// search.go and read.go build the graph of records, and the [planner] walks it. judge.go and listed.go protect the
+// records that serve others too. text.go has the sentences for the operator.
 //
 // A whole tenant has too many records for that graph, and needs no guesses. So it has a search of its own, which follows the same links,
 // and its jobs and outbox messages are ended in batches: see tenant.go.

@@ -148,7 +148,7 @@ func (v *View) CheckCall(ctx context.Context, i *model.Item) error {
 	return err
 }
 
-// This file adds to the items of flows what an operator must know, and what their own jobs don't tell.
+// The item of a flow also has notes on what an operator must know, and what the flow's own job doesn't tell.
 
 // describeDeadlock does nothing for the zero value.
 func describeDeadlock(i *model.Item, d inspect.Deadlock) {

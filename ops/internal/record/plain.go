@@ -22,7 +22,7 @@ import (
 )
 
 // A plainReader implements [inspect.Reader] for an adapter. It asks queue by queue, through the public methods.
-// plain_gaps.go has the reads that those can't answer.
+// The reads that those can't answer are at the end of this file.
 type plainReader struct {
 	backlog.Plain
 	db store.Backend
@@ -196,8 +196,8 @@ func (p plainReader) ReadErasable(ctx context.Context, places []occurrence.ReadO
 	return all, err
 }
 
-// The public methods of an adapter can't answer the reads in this file. The first ones only add details or further
-// matches, so they return nothing, and the console shows the rest.
+// The public methods of an adapter can't answer the reads below. The first ones only add details or further matches,
+// so they return nothing, and the console shows the rest.
 
 func (plainReader) ListProcesses(context.Context, time.Time, string) ([]inspect.Process, string, error) {
 	return nil, "", nil

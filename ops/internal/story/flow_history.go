@@ -235,7 +235,7 @@ func (h *history) correctItem(i *model.Item) {
 	record.RemoveAction(i, model.Undo)
 }
 
-// This file is about the waits of a flow, and above all flow.First.
+// The functions below describe the waits of a flow, above all those of flow.First.
 
 const mostSourcesNamed = 8
 
@@ -304,8 +304,8 @@ func (h *history) usesSignals() bool {
 	return h.Head.Signals > 0 || slices.ContainsFunc(h.Steps, awaitsSignal) || slices.ContainsFunc(h.Earlier, awaitsSignal)
 }
 
-// The store accepts a cancellation before it knows whether the flow will be undone. This file says what can happen
-// instead.
+// The store accepts a cancellation before it knows whether the flow will be undone. The functions below warn of what
+// can happen instead.
 
 const (
 	noteOfOvertaken = "It was cancelled, but an irreversible step has succeeded. " +

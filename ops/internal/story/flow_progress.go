@@ -253,7 +253,8 @@ func (h *history) spans() []span {
 	return spans
 }
 
-// This file is about the ended rounds of a flow. The store has the steps of the previous round, and of older ones only the children.
+// A flow's progress also shows its ended rounds. The store has the steps of the previous round, and of older rounds
+// only the children.
 
 // These keep the current round in view, however many have ended.
 const (

@@ -14,7 +14,8 @@ import (
 	lib "modernc.org/sqlite/lib"
 )
 
-// A reader is a connection for reading, with its prepared statements. idle_readers.go says which ones the store keeps.
+// A reader is a connection for reading, with its prepared statements.
+// [Store.release] decides which ones the store keeps.
 type reader struct {
 	conn *sql.Conn
 	s    *connSession

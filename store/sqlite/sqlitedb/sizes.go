@@ -138,7 +138,7 @@ func readPage(ctx context.Context, s session, number uint32) (page []byte, err e
 	return page, err
 }
 
-// This file reads the pages of b-trees, as https://www.sqlite.org/fileformat2.html describes them.
+// The functions below read the pages of b-trees, as https://www.sqlite.org/fileformat2.html describes them.
 
 const (
 	smallestPage    = 512

@@ -202,7 +202,7 @@ func (s *driverSession) releaseLocks() {
 	}
 }
 
-// This file has the cases of reads that don't wait for a lock.
+// The cases below test the reads that don't wait for a lock.
 
 // addTo adds n to the counters that a read finds.
 func addTo(ctx context.Context, tx driver.Tx, r *driver.Read, n int64) error {

@@ -14,7 +14,8 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// The types of this file mirror those of package storetest, which explains them and converts its own to these.
+// Harness and the types that it uses mirror those of package storetest, which explains them and converts its own to
+// these.
 
 // Backend is an open handle of the store under test.
 type Backend interface {

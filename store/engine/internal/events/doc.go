@@ -9,7 +9,7 @@
 //   - Cached definitions may be outdated. The transaction of an append checks that, and the append is then prepared again.
 //   - An observer's progress is saved under the lock of its row.
 //   - The feed stores no events. It has each owner at most once, and its readers give the numbers. The readers of
-//     a process share their requests: see feed_sharing.go.
+//     a process share their requests: see [feedSharing].
 //
 // The decisions are in eventlog/rules and receipt/rules. Package engine has an alias of [Events], so its exported methods are
 // public. Package owners calls functions instead: [NotifyFeed], [WakeFeed], [RetryProjections] and [DropProjection].

@@ -211,7 +211,7 @@ func (b *observerBacklog) noteWaiting(since time.Time, item countersign.Subject)
 	}
 }
 
-// This file gives an age to the partitions that keep failing. Under [eventlog.Outage] they are never quarantined, so
+// The backlog has an age for the partitions that keep failing. Under [eventlog.Outage] they are never quarantined, so
 // only their age can raise the alarm.
 //
 // A partition doesn't store when it began to fail. Its attempts stop at [eventlog.MaxRetries] and its retry time moves

@@ -10,7 +10,7 @@
 //   - A flow that ends with unread signals is listed in the same transaction: see unread.go.
 //   - The work of a request does not grow with the history. That of the current round is read only for a user's cancellation, for
 //     operators, for a signal that a wait closes, for the timeout of that wait, for an overlooked signal, at the end of a round, and at
-//     an end with signals that were not taken. Nothing grows with the number of rounds: see read_round.go.
+//     an end with signals that were not taken. Nothing grows with the number of rounds: see [roundRead].
 package flows
 
 import (

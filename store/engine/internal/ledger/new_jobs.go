@@ -17,7 +17,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// This file has the reads of [inspect.NewJobs], which documents them.
+// This file reads, deletes and replays the rows of new_jobs. [inspect.NewJobs] documents the reads.
 
 const newJobNames = "number kind id order_key unique_key limit_key tenant event_store cause inserted_at data_subject"
 
@@ -177,8 +177,8 @@ func readPendingRows(ctx context.Context, db driver.Reader, q *table.Query[schem
 	return slices.DeleteFunc(found.found.Rows(), func(row schema.NewJobRow) bool { return !slices.Contains(keys, row.Key()) }), nil
 }
 
-// This file deletes and replays the rows of new_jobs. A deletion locks the pending row before it looks for the letter. So it waits for
-// a worker that is taking the row, and then finds what that has left: the letter, or nothing because the job exists.
+// A deletion from new_jobs locks the pending row before it looks for the dead letter. So it waits for a worker that is
+// taking the row, and then finds what that worker has left: the letter, or nothing because the job exists.
 
 const newJobsDeletedAtOnce = 100
 

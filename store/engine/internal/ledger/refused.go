@@ -132,8 +132,8 @@ func parseRefusedCursor(cursor string) (key, delivery string) {
 	return key, delivery
 }
 
-// This file leaves old refusals out of a list. No index has their times, so they must be read. But to find out what has
-// become of a refusal takes several look-ups, which only those get that stay in the list.
+// A list can leave out old refusals. No index has their times, so they must still be read. But it takes several
+// look-ups to find out what has become of a refusal, so only the refusals that stay in the list are looked up.
 
 // readRefusedSince is [Ledger.readRefused] without the rows that the request's OmitBefore leaves out. It reads the rows
 // of one page, and if it has left some out, it reads on to at most [ack.MaxPageLimit] rows in all.

@@ -251,8 +251,8 @@ func (b *kindBacklog) addParked(owner schema.OwnerRow, parked, next schema.Effec
 	}
 }
 
-// Queue entries lead only to the first effect of each owner. This file counts the others too. It reads only the index
-// of pending effects, which a published one has left.
+// These limits bound the counts of pending effects. Queue entries lead only to the first effect of each owner, but the
+// counts include the others too. They read only the index of pending effects, which a published effect has left.
 const (
 	maxPending    = 10_000 // effects that one count reads, of all kinds together
 	maxBehind     = 2_000  // effects that are read for a page of a list

@@ -6,12 +6,12 @@
 //  1. A send or a commit puts an idle owner into the index of due owners, under the kind of its first effect. An effect
 //     with a time of its own gets a timer instead, and a claim queues it when that time has come (timers.go).
 //     A send that expects a new key tries its inserts in place of the read of that key (send.go).
-//  2. A claim looks for due owners without a transaction (search.go). Then it locks some of them (locking.go), reads
-//     their first effects, and writes their leases (lease.go).
+//  2. A claim looks for due owners without a transaction (search.go). Then it locks some of them, reads their first
+//     effects, and writes their leases (claim.go).
 //  3. A settlement compares the lease's epoch, and records the receipts. It leaves the owner due under the kind of its
 //     next effect, or takes it out of the index (settle.go).
 //
-// Beside an old snapshot, claims skip the dead entries of the indexes (shortcut.go). An owner that is locked whenever a
+// Beside an old snapshot, claims skip the dead entries of the indexes (search.go). An owner that is locked whenever a
 // claim comes is waited for (busy.go). An operator can end the delay after a failure (delay.go).
 //
 // Invariants:

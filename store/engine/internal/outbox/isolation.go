@@ -138,7 +138,7 @@ func (i *Isolation) leave(lease relay.Lease, ending *countersign.Settlement) (wa
 	return wakesRelays
 }
 
-// The caller of the methods below holds i.mu.
+// The caller of decide and hasEntered holds i.mu.
 
 // decide asks the rule, and puts a drain off during the head start. Suspects go first too: they are more likely to be healthy.
 func (i *Isolation) decide(r isolation.Risk, length time.Duration) isolation.Verdict {

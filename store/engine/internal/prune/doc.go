@@ -3,8 +3,8 @@
 // There is no index by age, because it would slow every commit. A pass reads all records in the order of their keys, without their
 // payloads. Its cursor is stored, so any process can do the next step.
 //
-// [retention.Run] has a pass for each kind of record: kinds.go says how often it comes, and schedule.go how processes share it. Other
-// callers get one pass over all kinds at once, whose cursor is in passes.go. Both run the same parts.
+// [retention.Run] has a pass for each kind of record: schedule.go says how often it comes, and how processes share it.
+// Other callers get one pass over all kinds at once, whose cursor is in passes.go. Both run the same parts.
 //
 //   - Each record is checked again in the transaction that deletes it.
 //   - That transaction also stores a mark, so that no message is handled a second time. The mark is the latest time among the

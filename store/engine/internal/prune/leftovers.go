@@ -18,8 +18,11 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// Steps and calls are deleted together with their job. These two parts find what is left over. The first one also trims the flows
-// that go on from round to round: it passes their keys anyway, so a store without such flows pays nothing for that.
+// The parts in this file delete rows that have outlived the records that they belong to.
+//
+// Steps and calls are deleted together with their job, so their two parts find only what is left over. The part for
+// steps also trims the flows that go on from round to round: it passes their keys anyway, so a store without such flows
+// pays nothing for that.
 
 const receiptKey = "event_store namespace occurrence effect"
 

@@ -25,7 +25,8 @@ func limitBytes(q *driver.Query) { q.MaxBytes = occurrence.MaxPageBytes }
 const sweptSchedules = 256 // in one step of the sweep
 
 // A scheduleSweep looks at all schedules of a large scope in turn. It finds what the wake index can't show: schedules whose entries
-// were written while the clock was ahead (cursor.go), and those without an entry, which never tick or come from an old store.
+// were written while the clock was ahead (see [cursorOf]), and those without an entry, which never tick or come from
+// an old store.
 type scheduleSweep struct {
 	isNeeded atomic.Bool // the scope has too many schedules for a look at each
 
