@@ -193,9 +193,7 @@ type serverID int64
 
 const selectServerID = "(pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time()) * 1000000)::bigint"
 
-// These expressions are the columns of a [stateQuery]. Most of its cost is that the server looks up each function at
-// each call. So a store whose server has named no standby reads only standbyNames. If a name appears, the store treats
-// it as a synchronous standby, and reads waitedFor from then on.
+// These expressions are columns of a [stateQuery].
 const (
 	standbyNames = "pg_catalog.current_setting('synchronous_standby_names')"
 	// waitedFor is the list of standby names, or NULL if there are names but commits don't wait for them.
@@ -213,8 +211,8 @@ const flushAtCommit = "CASE pg_catalog.current_setting('synchronous_commit')" +
 // A stateQuery is a SELECT that returns a [sessionState], except for its transaction, and may have further columns. It
 // also applies [flushAtCommit], because every transaction that writes the library's records runs one before its commit.
 type stateQuery struct {
-	short, full *pgsql.Carrier // short is for a server that has named no standby, and full for any other
-	types       []driver.Type
+	carrier *pgsql.Carrier
+	types   []driver.Type
 }
 
 // stateColumns is the number of columns that every [stateQuery] begins with.
@@ -223,39 +221,24 @@ const stateColumns = 4
 // newStateQuery returns a [stateQuery] with further columns. more is their SQL, with a leading comma, and moreTypes has
 // the types of those that are read.
 func newStateQuery(more string, moreTypes ...driver.Type) stateQuery {
-	text := func(standbys string) string {
-		return "SELECT " + selectServerID + ", " + standbys + ", " + isolationLevel + ", " + flushAtCommit + more
-	}
+	text := "SELECT " + selectServerID + ", " + waitedFor + ", " + isolationLevel + ", " + flushAtCommit + more
 	return stateQuery{
-		short: pgsql.NewCarrier(text(standbyNames)),
-		full:  pgsql.NewCarrier(text(waitedFor)),
-		types: append([]driver.Type{driver.Integer, driver.Text, driver.Text, driver.Text}, moreTypes...),
+		carrier: pgsql.NewCarrier(text),
+		types:   append([]driver.Type{driver.Integer, driver.Text, driver.Text, driver.Text}, moreTypes...),
 	}
 }
 
 // onlyState is the [stateQuery] without further columns.
 var onlyState = newStateQuery("")
 
-// These are the values of Store.standbyNames. They say whether the server has ever listed synchronous_standby_names.
-const (
-	namesUnknown int32 = iota
-	namesAbsent
-	namesSeen
-)
-
 // askState returns a statement that reads the session's state into state.
 func (s *Store) askState(state *sessionState) *pgsql.Statement {
 	return s.ask(onlyState, func(row []any) { *state = s.recordState(row) })
 }
 
-// ask returns the statement for a state query, which passes its row to onRow. It takes the query's short form if the
-// server has never named a standby.
+// ask returns the statement for a state query, which passes its row to onRow.
 func (s *Store) ask(q stateQuery, onRow func(row []any)) *pgsql.Statement {
-	form := q.full
-	if s.standbyNames.Load() == namesAbsent {
-		form = q.short
-	}
-	return &pgsql.Statement{Text: form.Text, Carrier: form, Types: q.types, OnRow: onRow}
+	return &pgsql.Statement{Text: q.carrier.Text, Carrier: q.carrier, Types: q.types, OnRow: onRow}
 }
 
 // recordState parses the row of a [stateQuery]. It also remembers the server's id and whether it has a standby, for
@@ -268,10 +251,8 @@ func (s *Store) recordState(row []any) sessionState {
 		hasStandby:  names != "",
 		hasSnapshot: !strings.HasPrefix(level, "read "),
 	}
-	if isText && names == "" {
-		s.standbyNames.CompareAndSwap(namesUnknown, namesAbsent)
-	} else {
-		s.standbyNames.Store(namesSeen)
+	if !isText || names != "" {
+		s.hasNamedStandby.Store(true)
 	}
 	s.shared.failover.lastServer.Store(int64(state.server))
 	s.expectsStandby.Store(state.hasStandby)
@@ -287,7 +268,7 @@ const freshState = 10 * time.Millisecond
 // that its commit needs no state query. It is false if the server names any standby, because the body could have
 // changed synchronous_commit.
 func (t *Tx) hasJustSeenNoStandby() bool {
-	return t.snapshot.server != 0 && t.store.standbyNames.Load() == namesAbsent && time.Since(t.snapshot.askedAt) < freshState
+	return t.snapshot.server != 0 && !t.store.hasNamedStandby.Load() && time.Since(t.snapshot.askedAt) < freshState
 }
 
 // renewState queues a state query before st if the transaction's last one is about to expire. The query is nearly free

@@ -136,7 +136,7 @@ func TestStatementsOfAMessage(t *testing.T) {
 		})
 		require.NoError(t, err)
 	}
-	assert.EqualValues(t, 7, counter.n.Load(), "BEGIN, opening, answer; planner, all writes, state, COMMIT")
+	assert.EqualValues(t, 8, counter.n.Load(), "BEGIN, opening, answer; planner, the job, the answer, state, COMMIT")
 
 	fewest := int64(math.MaxInt64) // a slow run asks for the state again
 	for n := range countedCalls {

@@ -59,7 +59,7 @@ func TestRoundTripsOfSend(t *testing.T) {
 }
 
 // A kind with new keys tries its inserts in place of the read of the key, and of the statements around that read.
-func TestNewKeyCostsASendOneStatement(t *testing.T) {
+func TestNewKeyCostsASendNoStatement(t *testing.T) {
 	parallel(t)
 	config, err := pgxpool.ParseConfig(suiteDatabase(t, serverDSN(t)))
 	require.NoError(t, err)
@@ -84,7 +84,7 @@ func TestNewKeyCostsASendOneStatement(t *testing.T) {
 		}
 		return slices.Min(counts)
 	}
-	assert.Equal(t, fewestStatements(func() string { return "" })+1, fewestStatements(rand.Text))
+	assert.Equal(t, fewestStatements(func() string { return "" }), fewestStatements(rand.Text))
 }
 
 // With another driver than pgx, each statement is a round trip.

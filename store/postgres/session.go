@@ -107,20 +107,15 @@ func scanRows(s *pgsql.Statement, rows pgx.Rows) error {
 // errUnreadable says that the server has sent a column's value in a format that [decode] can't read.
 type errUnreadable struct{ error }
 
-// decode converts a column's raw value to nil, an int64, a string or a []byte, and stores it in v. If v still has an
-// equal value from the previous row, as it often does, decode keeps that and saves an allocation.
+// decode converts a column's raw value to nil, an int64, a string or a []byte, and stores it in v.
 func decode(v *any, t driver.Type, format int16, raw []byte) (err error) {
 	switch {
 	case raw == nil:
 		*v = nil
 	case t == driver.Text:
-		if before, ok := (*v).(string); !ok || before != string(raw) {
-			*v = string(raw)
-		}
+		*v = string(raw)
 	case t == driver.Integer && format == pgx.BinaryFormatCode && len(raw) == 8:
-		if n := int64(binary.BigEndian.Uint64(raw)); *v != n { //nolint:gosec // the same bits
-			*v = n
-		}
+		*v = int64(binary.BigEndian.Uint64(raw)) //nolint:gosec // the same bits
 	case t == driver.Integer:
 		*v, err = strconv.ParseInt(string(raw), 10, 64)
 	case format == pgx.BinaryFormatCode:
@@ -165,13 +160,6 @@ func (s *bufferedSession) run(ctx context.Context, statements ...*pgsql.Statemen
 	s.pending = nil
 	s.hasSent = true
 	return s.session.run(ctx, append(pending, statements...)...)
-}
-
-// hold adds a statement to those that the next run sends. It merges consecutive writes into one statement if it can.
-func (s *bufferedSession) hold(texts *pgsql.Texts, st *pgsql.Statement) {
-	if last := len(s.pending) - 1; last < 0 || !texts.Merge(s.pending[last], st) {
-		s.pending = append(s.pending, st)
-	}
 }
 
 // A boundSession limits how long each round trip may take, so that neither a silent server nor a locked table blocks it

@@ -220,8 +220,8 @@ func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Conte
 		}
 		for _, st := range x.queued {
 			st.Keep() // the caller may use its memory again
-			buffer.hold(t.store.texts, st)
 		}
+		buffer.pending = append(buffer.pending, x.queued...)
 		buffer.hasWrites = buffer.hasWrites || x.wrote
 		return nil
 	}
@@ -465,7 +465,7 @@ func (t *transaction) Try(ctx context.Context, insert deferred.Insert) (isInsert
 // repeated. The caller holds t.mu, or the body has ended.
 func (t *Tx) checkDeferred(ctx context.Context) {
 	buffer, ok := t.s.(*bufferedSession)
-	if !ok || t.body.isRepeated || t.broken != nil || ctx.Err() != nil || !slices.ContainsFunc(buffer.pending, pgsql.HasDeferredInsert) {
+	if !ok || t.body.isRepeated || t.broken != nil || ctx.Err() != nil || !slices.ContainsFunc(buffer.pending, pgsql.IsDeferredInsert) {
 		return
 	}
 	if err := buffer.run(ctx); isConflict(err) {

@@ -3,7 +3,6 @@ package pgsql
 import (
 	"cmp"
 	"fmt"
-	"math/bits"
 	"slices"
 	"strconv"
 	"strings"
@@ -32,11 +31,11 @@ type Statement struct {
 	Args  []any
 	Types []driver.Type // of the columns that it returns; nil: it returns no rows
 
-	changes   []shape  // the shapes of a statement that only writes, for [Texts.Merge]; otherwise nil
-	isTried   bool     // it is a tried insert, which is sent at once and never merged
-	Planning  Planning // the planner's settings that it needs: see plans.go
-	restoring string   // a form of Text that also restores those settings, or ""
-	Carrier   *Carrier // set if the statement can also change the settings for others
+	isWrite    bool     // it does nothing but write rows of the library's tables
+	isDeferred bool     // it is a deferred insert
+	Planning   Planning // the planner's settings that it needs: see plans.go
+	restoring  string   // a form of Text that also restores those settings, or ""
+	Carrier    *Carrier // set if the statement can also change the settings for others
 
 	OnRow func(row []any) // is called for each row, if it is not nil
 
@@ -46,7 +45,7 @@ type Statement struct {
 }
 
 // IsWrite reports whether the statement does nothing but write rows of the library's tables.
-func (s *Statement) IsWrite() bool { return s.changes != nil || s.isTried }
+func (s *Statement) IsWrite() bool { return s.isWrite }
 
 // Keep copies the statement's byte arguments, so that it can be sent after the caller has reused their memory.
 func (s *Statement) Keep() {
@@ -121,7 +120,7 @@ func IsBounded(r *driver.Read) bool {
 func (t *Texts) Write(writes []driver.Write) *Statement {
 	shapes, args := appendWrites(nil, nil, writes)
 	made := t.writes(shapes)
-	return &Statement{Text: made.sql, Args: args, changes: shapes, Planning: made.planning}
+	return &Statement{Text: made.sql, Args: args, isWrite: true, Planning: made.planning}
 }
 
 // appendWrites appends the shape and the arguments of each write.
@@ -130,58 +129,34 @@ func appendWrites(shapes []shape, args []any, writes []driver.Write) ([]shape, [
 	for _, w := range writes {
 		s := shapeOf(w.Change, w.Rows)
 		shapes = append(shapes, s)
-		args = slices.Grow(args, w.Width-bits.OnesCount64(uint64(s.nulls|s.zeros)))
+		args = slices.Grow(args, w.Width)
 		args = appendArgs(args, w.Table, w.Given(), w.Rows, s)
 	}
 	return shapes, args
 }
 
-// Merge adds the writes of second to first, so that one statement does both. It reports false, and changes nothing, if
-// they can't be merged, as when they use the same table: the parts of a statement don't see each other's rows.
-func (t *Texts) Merge(first, second *Statement) bool {
-	if first.changes == nil || second.changes == nil || len(first.changes)+len(second.changes) > MaxShapes {
-		return false
-	}
-	for _, a := range first.changes {
-		for _, b := range second.changes {
-			if a.table() == b.table() || a.role != 0 && b.role != 0 { // a statement has one deferred insert at most
-				return false
-			}
-		}
-	}
-	first.changes = append(first.changes, second.changes...)
-	first.Args = append(first.Args, second.Args...)
-	made := t.writes(first.changes)
-	first.Text, first.Planning, first.restoring = made.sql, made.planning, made.restoring
-	if second.Types != nil {
-		first.Types = second.Types
-		first.OnRow = second.OnRow
-	}
-	return true
-}
-
-// deferredArgs is the initial capacity for the arguments of a deferred or tried insert. It also fits the message's
-// answer, which is usually merged into a deferred insert.
-const deferredArgs = 40
+// deferredArgs is the initial capacity for the arguments of a deferred or tried insert.
+const deferredArgs = 64
 
 var verdictTypes = []driver.Type{driver.Integer}
 
 // DeferredInsert returns the statement that writes the rows of a deferred insert, and fails with [WrongAssumption] if a
 // cached row has changed. With insert.Unless, it writes nothing for a duplicate, and returns 0 then.
 func (t *Texts) DeferredInsert(insert deferred.Insert) *Statement {
-	st := &Statement{changes: make([]shape, 0, MaxShapes/2), Args: make([]any, 0, deferredArgs)}
-	st.changes, st.Args = appendChecks(st.changes, st.Args, expected, insert.Assumed.Reads()...)
+	st := &Statement{Args: make([]any, 0, deferredArgs), isWrite: true, isDeferred: true}
+	shapes := make([]shape, 0, MaxShapes) // stays on the stack
+	shapes, st.Args = appendChecks(shapes, st.Args, expected, insert.Assumed.Reads()...)
 	if insert.Unless != nil {
 		st.Args = append(st.Args, insert.Unless.Erased)
-		st.changes, st.Args = appendChecks(st.changes, st.Args, unless, insert.Unless.Read)
+		shapes, st.Args = appendChecks(shapes, st.Args, unless, insert.Unless.Read)
 		st.Types = verdictTypes
 	}
-	checks := len(st.changes)
-	st.changes, st.Args = appendWrites(st.changes, st.Args, insert.Rows)
-	for i := range st.changes[checks:] {
-		st.changes[checks+i].role = conditional
+	checks := len(shapes)
+	shapes, st.Args = appendWrites(shapes, st.Args, insert.Rows)
+	for i := range shapes[checks:] {
+		shapes[checks+i].role = conditional
 	}
-	made := t.writes(st.changes)
+	made := t.writes(shapes)
 	st.Text, st.Planning, st.restoring = made.sql, made.planning, made.restoring
 	return st
 }
@@ -197,7 +172,7 @@ func (t *Texts) TriedInsert(insert deferred.Insert) *Statement {
 	shapes, args = appendWrites(shapes, args, insert.Rows)
 	made := t.text("try", shapes, func(b *builder) *text { return b.try(shapes[:checks], shapes[checks:]) })
 	return &Statement{
-		Text: made.sql, Args: args, Types: verdictTypes, isTried: true, Planning: made.planning, restoring: made.restoring,
+		Text: made.sql, Args: args, Types: verdictTypes, isWrite: true, Planning: made.planning, restoring: made.restoring,
 	}
 }
 
@@ -212,10 +187,8 @@ func appendChecks(shapes []shape, args []any, as role, reads ...*driver.Read) ([
 	return shapes, args
 }
 
-// HasDeferredInsert reports whether a statement is from [Texts.DeferredInsert], or was merged with one that is.
-func HasDeferredInsert(s *Statement) bool {
-	return slices.ContainsFunc(s.changes, func(c shape) bool { return c.role != 0 })
-}
+// IsDeferredInsert reports whether a statement is from [Texts.DeferredInsert].
+func IsDeferredInsert(s *Statement) bool { return s.isDeferred }
 
 // ContendedWait is how long a [contended.Tx] waits for a row lock. Other claims hold one for a few round trips at most.
 // It is well below the server's deadlock_timeout, so that in a deadlock the claim gives up before the server aborts
@@ -310,8 +283,6 @@ const MaxShapes = 16
 type shape struct {
 	of      any       // a *driver.Query, *driver.Change or *driver.Table
 	scalars columnSet // the columns whose parameter is one value for all rows; the others are arrays
-	nulls   columnSet // the columns of a single new row that have no value, and so no parameter
-	zeros   columnSet // the columns of a single new row that are 0, and so have no parameter
 	top     bool      // only the first row is wanted
 	bounded bool      // each look-up has one more value: see [driver.Read].Until and Below
 	role    role      // its part in a deferred or tried insert; otherwise 0
@@ -320,16 +291,12 @@ type shape struct {
 }
 
 // shapeOf returns the shape of a query, a change or a table for the given rows. It decides which columns are sent as
-// arrays, which as single values, and which need no parameter.
+// arrays, and which as single values.
 func shapeOf(of any, r driver.Rows) shape {
 	s := shape{of: of}
 	c, isChange := of.(*driver.Change)
 	if r.Len() == 1 {
 		s.scalars = oneRow
-		if isChange && c.Kind == driver.Insert {
-			s.nulls = columnsWith(r.Values, nil)
-			s.zeros = columnsWith(r.Values, int64(0))
-		}
 	} else if isChange && c.Kind == driver.Update && r.Len() >= manyRows {
 		for column, first := range r.Row(0) {
 			_, varies := first.([]byte) // can't be compared with !=
@@ -347,24 +314,6 @@ func shapeOf(of any, r driver.Rows) shape {
 // manyRows is the number of rows from which an update sends a column as a single value if all rows agree on it. Smaller
 // updates don't, because each set of such columns needs a prepared statement of its own.
 const manyRows = 64
-
-// columnsWith returns the columns in which row has the wanted value.
-func columnsWith(row []any, wanted any) (found columnSet) {
-	for column, value := range row {
-		if value == wanted {
-			found |= 1 << column
-		}
-	}
-	return found
-}
-
-// table returns the table that the shape's query reads or its change writes.
-func (s shape) table() *driver.Table {
-	if q, ok := s.of.(*driver.Query); ok {
-		return q.Table
-	}
-	return s.of.(*driver.Change).Table
-}
 
 // lookUpColumns returns the columns that a look-up of a query has values for.
 func (s shape) lookUpColumns() []driver.Column {
@@ -398,7 +347,6 @@ const (
 func appendArgs(args []any, t *driver.Table, columns []int, r driver.Rows, s shape) []any {
 	for i, column := range columns {
 		switch c := t.Columns[column]; {
-		case s.nulls.has(i), s.zeros.has(i):
 		case s.scalars.has(i):
 			args = append(args, r.Values[i])
 		case c.Type == driver.Integer:
