@@ -26,34 +26,34 @@ const MaxNameBytes = 2048
 
 // A Column of a table.
 //
-// Texts and bytes are equal only if all their bytes are: letter case, accents and spaces at the end make a difference. An empty one is
-// a value, and is not nil.
+// Texts and bytes are equal only if all their bytes are: letter case, accents and spaces at the end make a difference.
+// An empty one is a value, and is not nil.
 type Column struct {
 	Name     string
 	Type     Type
 	Optional bool // a row may have no value here: nil
 
-	// MaxBytes is the greatest length of a Text or Bytes value that the engine stores in the column. It counts bytes, not characters.
-	// Every such column of a key or an index has one. It is 0 for an Integer, and for a column without a limit: give that the largest
-	// type of your database.
+	// MaxBytes is the greatest length of a Text or Bytes value that the engine stores in the column. It counts bytes,
+	// not characters. Every such column of a key or an index has one. It is 0 for an Integer, and for a column without
+	// a limit: give that the largest type of your database.
 	//
-	// A value that only looks for rows can be longer: in the look-ups of a [Read], in the keys of a [Delete], and in those of
-	// [Tx.DeleteAll]. Compare it whole. It equals no row, so it must not be cut, and it is no error.
+	// A value that only looks for rows can be longer: in the look-ups of a [Read], in the keys of a [Delete], and in
+	// those of [Tx.DeleteAll]. Compare it whole. It equals no row, so it must not be cut, and it is no error.
 	MaxBytes int
 }
 
 // A Table describes rows. Its first Key columns are the primary key.
 //
-// The names of tables, columns and indexes have at most 32 lower-case ASCII letters and underscores. Some are keywords of SQL, so quote
-// them. No two tables or indexes have the same name. A key or an index has at most 16 columns, with at most 3,072 bytes together if an
-// Integer counts as 8.
+// The names of tables, columns and indexes have at most 32 lower-case ASCII letters and underscores. Some are keywords
+// of SQL, so quote them. No two tables or indexes have the same name. A key or an index has at most 16 columns, with at
+// most 3,072 bytes together if an Integer counts as 8.
 //
 // A later release can add tables, indexes, and columns at the end, which are Optional. A row that was
 // written before has no value there.
 //
-// A later release can also raise the MaxBytes of a column, or remove that limit, and says so in docs/run/upgrading.md. It never lowers
-// one. If your columns have lengths, compare them with MaxBytes whenever you look for missing tables. Widen those that are too short, and
-// leave those that are longer as they are.
+// A later release can also raise the MaxBytes of a column, or remove that limit, and says so in docs/run/upgrading.md.
+// It never lowers one. If your columns have lengths, compare them with MaxBytes whenever you look for missing tables.
+// Widen those that are too short, and leave those that are longer as they are.
 type Table struct {
 	Name    string
 	Columns []Column
@@ -63,11 +63,12 @@ type Table struct {
 	Partition Partition
 }
 
-// A Partition says which rows of a table belong together, for a driver that spreads rows over servers. Other drivers ignore it. Rows
-// of all tables with the same names are in one partition, and so are those of a unique index that could be equal.
+// A Partition says which rows of a table belong together, for a driver that spreads rows over servers. Other drivers
+// ignore it. Rows of all tables with the same names are in one partition, and so are those of a unique index that could
+// be equal.
 //
-// With the zero Partition, all rows are in the common partition. That has definitions and properties, which requests of every partition
-// read and few change.
+// With the zero Partition, all rows are in the common partition. That has definitions and properties, which requests of
+// every partition read and few change.
 type Partition struct {
 	// Names are the positions of the text columns that name a row's partition. They never change.
 	Names []int
@@ -81,7 +82,8 @@ type Partition struct {
 	ParentKey int
 }
 
-// numbers are 0, 1, 2 and so on. No table has more columns.
+// numbers holds 0 to 63, so that lists of column positions can be slices of it without an allocation. No table has more
+// columns.
 var numbers = func() (all [64]int) {
 	for i := range all {
 		all[i] = i
@@ -101,12 +103,13 @@ type Index struct {
 	Columns []int // positions in Table.Columns
 	Unique  bool
 
-	// Without is a column, or 0 for none. Only rows that have no value there are in the
-	// index, as the effects without a receipt.
+	// Without makes the index partial: it has only the rows with no value in this column, such as the outbox messages
+	// without a receipt. 0 means that the index is not partial.
 	Without int
 }
 
-// Rows are values, row after row: int64, string, []byte or nil.
+// Rows holds rows of Width values each in one flat slice, row after row. A value is an int64, a string, a []byte or
+// nil.
 type Rows struct {
 	Width  int
 	Values []any
@@ -120,7 +123,7 @@ func (r *Rows) Len() int {
 	return len(r.Values) / r.Width
 }
 
-// Row returns a row. It shares memory with r.
+// Row returns the row with the index i. It shares memory with r.
 func (r *Rows) Row(i int) []any { return r.Values[i*r.Width : (i+1)*r.Width] }
 
 // Add appends a row without values, and returns it for the caller to fill in.
@@ -186,7 +189,7 @@ func (q *Query) Order() []int {
 	return q.Table.PrimaryKey()
 }
 
-// Shown returns the columns that are returned.
+// Shown returns the positions of the columns that the query returns.
 func (q *Query) Shown() []int {
 	if q.Columns != nil {
 		return q.Columns
@@ -199,8 +202,8 @@ func (q *Query) Single() bool {
 	return q.Equal == len(q.Order()) && (q.Index == nil || q.Index.Unique)
 }
 
-// A Read carries out one query for a list of look-ups. If the query locks, the driver can sort LookUps first, so that all
-// transactions take their locks in one order.
+// A Read carries out one query for a list of look-ups. If the query locks, the driver can sort LookUps first, so that
+// all transactions take their locks in one order.
 type Read struct {
 	*Query
 	LookUps Rows // the values of the Equal columns and then of the After columns
@@ -211,14 +214,14 @@ type Read struct {
 	// Integer, are not needed. It is a hint, which a driver can ignore. It helps a database whose scans step over
 	// deleted rows, or whose rows cross a network: an idle relay uses it to leave out distant timers.
 	Until []int64
-	// Below is the same hint for a Text: rows with this or a greater value in the first After column are not needed. An empty one says
-	// nothing about its look-up.
+	// Below is the same hint for a Text: rows with this or a greater value in the first After column are not needed. An
+	// empty one says nothing about its look-up.
 	Below []string
 
-	// Brief says that other requests share this transaction or wait for it. From this read on, it
-	// waits only a moment for a lock, and then fails with a [github.com/countersign/countersign/store.BusyError]. The engine
-	// then runs the requests apart, so that only those wait which need the locked row. A driver that waits as long as usual
-	// loses no data, but one locked row then holds up unrelated requests. One whose transactions run one after another has
+	// Brief says that other requests share this transaction or wait for it. From this read on, it waits only a moment
+	// for a lock, and then fails with a [github.com/countersign/countersign/store.BusyError]. The engine then runs the
+	// requests apart, so that only those wait which need the locked row. A driver that waits as long as usual loses no
+	// data, but one locked row then holds up unrelated requests. One whose transactions run one after another has
 	// nothing to do for it.
 	Brief bool
 
@@ -239,8 +242,9 @@ func (r *Read) Add() []any {
 		r.Found.Width = len(r.Shown())
 		r.Found.Values = make([]any, 0, r.LookUps.Len()*r.Found.Width)
 	}
-	if n, most := r.Found.Len(), r.LookUps.Len()*r.Limit; n >= 16 && n < most && most <= 8*n { // the page will probably be full
-		r.Found.Values = slices.Grow(r.Found.Values, (most-n)*r.Found.Width)
+	// Allocate the whole page at once when it will probably be full.
+	if n, maxRows := r.Found.Len(), r.LookUps.Len()*r.Limit; n >= 16 && n < maxRows && maxRows <= 8*n {
+		r.Found.Values = slices.Grow(r.Found.Values, (maxRows-n)*r.Found.Width)
 	}
 	return r.Found.Add()
 }
@@ -280,14 +284,15 @@ func Compare(a, b []any) int {
 	return cmp.Compare(len(a), len(b))
 }
 
-// A Kind of change.
+// A Kind says what a [Change] does with its rows: insert, put, update or delete them.
 type Kind uint8
 
 // The kinds of changes. Rows that break a primary key or a unique index are an error. Put and Update
 // leave columns as they are that [Change].Table does not have: a later release has written them.
 //
-// Only the primary key decides which row a Put changes. If another row has its values in a unique index, that is an error as for an
-// Insert, and the other row stays as it is. MySQL's ON DUPLICATE KEY UPDATE would change that row, and REPLACE would delete it.
+// Only the primary key decides which row a Put changes. If another row has its values in a unique index, that is an
+// error as for an Insert, and the other row stays as it is. MySQL's ON DUPLICATE KEY UPDATE would change that row, and
+// REPLACE would delete it.
 const (
 	Insert Kind = iota // new rows
 	Put                // inserts rows, or sets all columns of those with the same key
@@ -314,7 +319,7 @@ func (c *Change) Given() []int {
 	return c.Table.All()
 }
 
-// A Write changes rows.
+// A Write is a [Change] together with the rows that it applies to.
 type Write struct {
 	*Change
 	Rows
@@ -325,20 +330,20 @@ type Reader interface {
 	// Read fills in what the reads find. Those without look-ups find nothing.
 	Read(ctx context.Context, reads ...*Read) error
 
-	// Now returns the database's time, at least to the microsecond: leases, retries and the order of jobs depend on it. It
-	// must be the same clock for all processes. In a transaction, don't return the time at which that began: it may have waited
-	// for a lock since, and a lease may have ended meanwhile.
+	// Now returns the database's time, at least to the microsecond: leases, retries and the order of jobs depend on it.
+	// It must be the same clock for all processes. In a transaction, don't return the time at which that began: it may
+	// have waited for a lock since, and a lease may have ended meanwhile.
 	Now(ctx context.Context) (time.Time, error)
 }
 
 // A Tx is a transaction. Its reads see its own writes, and no uncommitted ones of others.
 //
-// After a lock or a reservation, every read must see all that was committed before it was granted, also a read that locks nothing. In
-// SQL, that is READ COMMITTED. A level that keeps the snapshot of the first read, as MySQL's default does, makes the engine decide on old
-// rows and handle a message twice. Such a level is safe only if the driver runs the body again whenever the snapshot is older than a
-// change of what the transaction locks or reserves.
+// After a lock or a reservation, every read must see all that was committed before it was granted, also a read that
+// locks nothing. In SQL, that is READ COMMITTED. A level that keeps the snapshot of the first read, as MySQL's default
+// does, makes the engine decide on old rows and handle a message twice. Such a level is safe only if the driver runs
+// the body again whenever the snapshot is older than a change of what the transaction locks or reserves.
 type Tx interface {
-	// Reader finds one state in each call, too, except that rows are locked first: see Query.Lock.
+	// Reader reads one state of the database in each call, except that it takes its locks first: see Query.Lock.
 	Reader
 
 	// Write carries out the writes in their order. Those without rows are left out. A
@@ -378,15 +383,16 @@ type Guesser interface {
 type LooseGuesser interface {
 	Guesser
 
-	// GuessesLoosely reports whether it does. Otherwise Compared is always 0.
+	// GuessesLoosely reports whether the transaction obeys [Same].Compared. If not, the engine always leaves Compared
+	// at 0.
 	GuessesLoosely() bool
 }
 
-// Same are whole rows of a table that must be unchanged.
+// Same lists whole rows of one table that must be unchanged for a [Guesser] to write.
 type Same struct {
 	Table *Table
 	Rows
-	Lock bool // and no other transaction may have locked them
+	Lock bool // the guess also fails if another transaction has locked one of the rows
 
 	// Compared, with Lock, is how many of the first columns must be unchanged. 0 is all. An Update of these rows sets
 	// each later column only if that has no value once the row is locked, like COALESCE(stored, given) in SQL. The
@@ -438,7 +444,8 @@ type Driver interface {
 	Watch(ctx context.Context, heard func(text string)) (time.Duration, error)
 }
 
-// UnknownOutcomeError says that it is not known whether a transaction was committed. Return it without repeating the transaction.
+// UnknownOutcomeError says that it is not known whether a transaction was committed. Return it without repeating the
+// transaction.
 type UnknownOutcomeError struct{ Err error } // the database's error
 
 func (e *UnknownOutcomeError) Error() string {

@@ -57,15 +57,15 @@ func (u *laneUsage) update(now time.Time) {
 
 func (u *laneUsage) maxBalance() float64 { return u.share * shareMemory.Seconds() }
 
-// noteAcquired counts a slot. It also forgives the lane's older excess: a lane that is in debt only gets slots by the
+// acquire counts a slot. It also forgives the lane's older excess: a lane that is in debt only gets slots by the
 // order of arrival, and must not lose its share for long because it has used a database that nobody else wanted.
-func (u *laneUsage) noteAcquired(now time.Time) {
+func (u *laneUsage) acquire(now time.Time) {
 	u.update(now)
 	u.balance = max(u.balance, -u.maxBalance())
 	u.held++
 }
 
-func (u *laneUsage) noteReleased(now time.Time) {
+func (u *laneUsage) release(now time.Time) {
 	u.update(now)
 	u.held--
 }

@@ -224,5 +224,5 @@ func TestGatheringWaitsOnlyForCallersThatThereWere(t *testing.T) {
 	q := NewQueue[*member]()
 	q.Complete([]*member{{Ticket: Ticket{done: make(chan struct{})}}}, time.Hour)
 	assert.Equal(t, 1, q.expected)
-	assert.LessOrEqual(t, q.gatherTime, 200*time.Microsecond)
+	assert.LessOrEqual(t, q.maxAwait, 200*time.Microsecond)
 }

@@ -11,16 +11,18 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// Calls are the calls of a store that are under way. Close waits for them. The zero Calls has none.
+// Calls counts the running calls of a store, so that closing the store can refuse new ones and wait for the rest. The
+// zero value is ready to use.
 type Calls struct {
 	mu     sync.Mutex
-	n      int
+	n      int // how many calls are running
 	closed bool
 	end    context.Context // ends when the store is closed
 	cancel context.CancelFunc
-	idle   chan struct{} // closed when the store is, and no call is under way
+	idle   chan struct{} // closed once the store is closed and no call is running
 }
 
+// lock locks c.mu, and initialises the zero value on first use.
 func (c *Calls) lock() {
 	c.mu.Lock()
 	if c.idle == nil {
@@ -29,8 +31,8 @@ func (c *Calls) lock() {
 	}
 }
 
-// Enter is what every call asks first, after its request's own check. After nil it calls Leave at
-// its end.
+// Enter registers a call. It fails if the store is closed, or if ctx is nil or has ended. Call it after validating the
+// request, and if it succeeds, call [Calls.Leave] at the end.
 func (c *Calls) Enter(ctx context.Context) error {
 	c.lock()
 	defer c.mu.Unlock()
@@ -44,8 +46,9 @@ func (c *Calls) Enter(ctx context.Context) error {
 	return nil
 }
 
-// EnterAgain is for what outlives its call, or may. Its context ends when the store is closed. It
-// is nil if that has happened, and nothing is under way.
+// EnterAgain registers background work that may outlive the call which starts it, even while the store is closing. It
+// returns a context that ends when the store is closed. If the store is closed and no call is running, it registers
+// nothing and returns nil.
 func (c *Calls) EnterAgain() context.Context {
 	c.lock()
 	defer c.mu.Unlock()
@@ -56,7 +59,7 @@ func (c *Calls) EnterAgain() context.Context {
 	return c.end
 }
 
-// Leave ends a call.
+// Leave ends a call that Enter or EnterAgain has registered.
 func (c *Calls) Leave() {
 	c.lock()
 	defer c.mu.Unlock()
@@ -72,7 +75,8 @@ func (c *Calls) Closed() bool {
 	return c.closed
 }
 
-// Close lets nobody enter any more. It reports whether it is the first to do so.
+// Close makes Enter refuse all further calls, and ends the context of background work. It returns false if it was
+// called before.
 func (c *Calls) Close() bool {
 	c.lock()
 	defer c.mu.Unlock()
@@ -87,8 +91,8 @@ func (c *Calls) Close() bool {
 	return true
 }
 
-// Wait waits after Close until no call is under way. After the limit the error is a
-// [*store.BusyError].
+// Wait blocks until no call is running, and returns a [*store.BusyError] if that takes longer than limit. Call it after
+// Close.
 func (c *Calls) Wait(limit time.Duration) error {
 	due, stopTimer := timer.Start(limit)
 	defer stopTimer()
@@ -100,9 +104,9 @@ func (c *Calls) Wait(limit time.Duration) error {
 	}
 }
 
-// Patient returns a context that ends a second after ctx, and after the limit at the latest. What
-// was sent to a server is usually answered by then, and the caller learns what became of it. The
-// context has no deadline: with one, some clients repeat what fails until then.
+// Patient returns a context for a command to a server. It ends one second after ctx does, and after limit at the
+// latest. The server has usually answered by then, so the caller learns the command's outcome. The context has no
+// deadline, because some clients would retry a failed command until that deadline.
 func Patient(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	late, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	hangs := timer.AfterFunc(limit, cancel)
@@ -122,9 +126,9 @@ func Patient(ctx context.Context, limit time.Duration) (context.Context, context
 	}
 }
 
-// Unanswered is for the error of a command that had a [Patient] context. If that has reached its limit, the client reports
-// [context.Canceled], and a caller would take a silent server for its own shutdown. So unless ctx, the caller's, was
-// cancelled, the result does not match context.Canceled. It matches everything else that err does.
+// Unanswered corrects the error of a command that ran with a [Patient] context. When that context reaches its limit,
+// the client reports [context.Canceled], and a caller would mistake a silent server for its own shutdown. So the result
+// does not match context.Canceled unless the caller's ctx was cancelled. It matches everything else that err does.
 func Unanswered(ctx context.Context, err error) error {
 	if !errors.Is(err, context.Canceled) || errors.Is(ctx.Err(), context.Canceled) {
 		return err
@@ -132,6 +136,7 @@ func Unanswered(ctx context.Context, err error) error {
 	return &unansweredError{err}
 }
 
+// An unansweredError says that a server did not answer in time. It hides only [context.Canceled] in its cause.
 type unansweredError struct{ err error }
 
 func (e *unansweredError) Error() string { return "no answer in time: " + e.err.Error() }

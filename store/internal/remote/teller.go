@@ -9,41 +9,43 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
-// A Teller sends notices to other processes, after the commits that they are about. While there are many commits, one notice is for all
-// that have the same text. Nothing depends on it: who waits looks from time to time anyway.
+// A Teller sends notices to other processes in the background, after the commits that they are about. It merges the
+// notices of many commits that have the same text. A notice may get lost, because whoever waits for one also polls.
 //
-// It pauses after each send. Besides, a text that comes in a steady stream is sent only every streamPause, because those who wait for it
-// are busy and find their work anyway. That holds up no other text. If the commits wait for the receiver's answers instead, the stream
-// dries up during such a pause, and the text is sent after all.
+// It pauses after each send. A text that comes in a steady stream is sent only every streamPause, because its receivers
+// are busy and find their work anyway. That delays no other text. If the commits instead wait for the receiver's
+// answers, the stream dries up during such a pause, and the text is sent at once.
 type Teller struct {
 	mu      sync.Mutex
-	topics  []*topic // the texts that wait, or were sent lately
-	sending bool
+	topics  []*topic // the texts that wait to be sent, or were sent lately
+	sending bool     // the goroutine that sends is running
 }
 
-// A topic is a text, and what is known of it since it was sent last.
+// A topic is one notice text, with the commits that have asked for it since it was last sent.
 type topic struct {
 	text   string
-	sentAt time.Time // zero before the first time
-	toldAt time.Time // of the last commit
-	told   int       // how many commits wait for it
+	sentAt time.Time // when the text was last sent; zero before the first time
+	toldAt time.Time // when a commit last asked for it
+	told   int       // how many commits have asked since sentAt
 }
 
-// A Teller pauses after each send, so that sending takes about a tenth of the time. These limit the pause.
-const shortestPause, longestPause = 5 * time.Millisecond, 50 * time.Millisecond
+// minPause and maxPause bound a Teller's pause after each send. Between them, the pause is ten times as long as the
+// send took.
+const minPause, maxPause = 5 * time.Millisecond, 50 * time.Millisecond
 
-// While commits keep coming during each pause, the shortest one grows by pauseStep, up to busyPause.
+// While commits keep coming, the lower bound of a Teller's pause grows by pauseStep after each pause, up to busyPause.
 const pauseStep, busyPause = time.Millisecond / 2, 20 * time.Millisecond
 
-// A text is in a stream if it was told leastStream times since it was sent, and the last time was just now: within streamGap, and
-// in the second half of that time.
+// A text counts as a stream if at least minStream commits have asked for it since it was sent, and the last of them was
+// recent: within streamGap, and in the second half of the time since the send. A stream is sent every streamPause.
 const (
-	leastStream = 3
+	minStream   = 3
 	streamGap   = busyPause / 2
 	streamPause = 100 * time.Millisecond
 )
 
-// Tell returns at once. send is called in the background, also while the store is being closed.
+// Tell queues the notices of a commit, and returns at once. A goroutine passes them to send, even while the store is
+// closing.
 func (l *Teller) Tell(calls *Calls, told []string, send func(ctx context.Context, told []string)) {
 	if len(told) == 0 {
 		return
@@ -65,7 +67,7 @@ func (l *Teller) Tell(calls *Calls, told []string, send func(ctx context.Context
 	}
 }
 
-// topicOf needs l.mu.
+// topicOf returns the topic of a text, and adds one if there is none. The caller holds l.mu.
 func (l *Teller) topicOf(text string) *topic {
 	i := slices.IndexFunc(l.topics, func(t *topic) bool { return t.text == text })
 	if i < 0 {
@@ -75,7 +77,8 @@ func (l *Teller) topicOf(text string) *topic {
 	return l.topics[i]
 }
 
-// take returns the texts to send now. If none is left for later either, it ends the run.
+// take returns the texts that are due, and marks them as sent. While the store is closing, all are due. isOver tells
+// the sending goroutine to end, because no text is waiting.
 func (l *Teller) take(isClosing bool) (due []string, isOver bool) {
 	now := time.Now()
 	l.mu.Lock()
@@ -92,15 +95,18 @@ func (l *Teller) take(isClosing bool) (due []string, isOver bool) {
 	return due, !l.sending
 }
 
+// isHeldBack reports whether the text comes in a steady stream, and was sent less than streamPause ago.
 func (t *topic) isHeldBack(now time.Time) bool {
 	waited := now.Sub(t.sentAt)
-	isInStream := t.told >= leastStream && now.Sub(t.toldAt) < min(streamGap, waited/2)
+	isInStream := t.told >= minStream && now.Sub(t.toldAt) < min(streamGap, waited/2)
 	return isInStream && waited < streamPause
 }
 
+// run sends the due texts and pauses, until none is waiting. open ends when the store is closed, and then run no longer
+// pauses.
 func (l *Teller) run(open context.Context, calls *Calls, send func(ctx context.Context, told []string)) {
 	defer calls.Leave()
-	for least := shortestPause; ; least = min(least+pauseStep, busyPause) {
+	for floor := minPause; ; floor = min(floor+pauseStep, busyPause) {
 		told, isOver := l.take(open.Err() != nil)
 		if isOver {
 			return
@@ -112,7 +118,7 @@ func (l *Teller) run(open context.Context, calls *Calls, send func(ctx context.C
 			cancel()
 		}
 		select {
-		case <-timer.After(min(max(10*time.Since(started), least), longestPause)):
+		case <-timer.After(min(max(10*time.Since(started), floor), maxPause)):
 		case <-open.Done():
 		}
 	}

@@ -14,7 +14,7 @@ var lockAnswer = table.With(schema.AnswerByID, table.Locked)
 
 // LockToErase returns the answer to a message, or nil.
 func LockToErase(ctx context.Context, tx driver.Tx, key once.Key) (*schema.AnswerRow, error) {
-	// A delivery that has read the answer could otherwise write it back: see notePublication.
+	// A delivery that has read the answer could otherwise write it back: see extendRetention.
 	if err := ReserveMessage(ctx, tx, key); err != nil {
 		return nil, err
 	}

@@ -16,14 +16,15 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// The job of a flow takes the requests of all jobs. This file has what is different for it.
+// A flow runs as a job, so the requests for jobs also reach flows. This file has what is different for them, and lets
+// the flows' own requests share the batches of jobs.
 
 var errFlowNotEnded = &countersign.MalformedError{Field: "job", Reason: "is a flow, which only its handler from package flow can complete"}
 
 var errFlowIsEmbedded = &countersign.MalformedError{Field: "job", Reason: "is a flow, which only a worker with access to the database can run"}
 
-// refuseFlows returns a rule for a caller that must not use the lease of a flow.
-func refuseFlows(rule func(queuerules.Item, occurrence.Settings, time.Time) (queuerules.Decision, error)) func(queuerules.Item, occurrence.Settings, time.Time) (queuerules.Decision, error) {
+// refuseFlows wraps a rule so that it refuses the job of a flow. It is for remote workers, which can't run flows.
+func refuseFlows(rule settleRule) settleRule {
 	return func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
 		if flows.IsFlow(i) {
 			return queuerules.Decision{}, errFlowIsEmbedded
@@ -60,16 +61,44 @@ func Flows(q *Queues) flowstore.Store {
 	})
 }
 
-// ReportUnread follows the commit of a user's transaction. It reports the flows that have ended in it with unread signals.
+// ReportUnread reports the flows that have ended with unread signals in a user's transaction. Call it after the commit.
 func ReportUnread(q *Queues) { q.unread.Flush(q.handle) }
 
-func (q *Queues) noteFlowStart(record occurrence.Record, result occurrence.Recorded) {
+// executeWithFlows carries out a batch that has requests of flows. The requests of jobs go first.
+func (q *Queues) executeWithFlows(ctx context.Context, tx driver.Tx, requests []*queueRequest) error {
+	var ofJobs []*queueRequest
+	var ofFlows []flows.Request
+	for _, r := range requests {
+		if r.flow == nil {
+			ofJobs = append(ofJobs, r)
+		} else {
+			ofFlows = append(ofFlows, r.flow)
+		}
+	}
+	if len(ofJobs) > 0 {
+		if err := executeJobs(ctx, tx, q.rows, q.keyMaker, ofJobs); err != nil {
+			return err
+		}
+	}
+	err := flows.Execute(ctx, tx, q.rows, ofFlows)
+	for _, r := range requests {
+		if r.flow != nil {
+			r.Outcome = r.flow.Decided()
+		}
+	}
+	return err
+}
+
+// trackFlowStart tells the process's [flows.Ends] that a record has started a flow. It ignores other jobs and
+// duplicates.
+func (q *Queues) trackFlowStart(record occurrence.Record, result occurrence.Recorded) {
 	if jobstep.IsFlow(record.Trigger) && !result.AlreadyRecorded {
 		q.cache.flowEnds.NoteStart(result.ID)
 	}
 }
 
-// decideWake lets an operator who runs a held flow now retry it. Otherwise it would only be held again.
+// decideWake is the rule for an operator who runs a waiting job now. A held flow is retried, because otherwise it would
+// only be held again.
 func decideWake(i queuerules.Item, req occurrence.WakeOccurrence, now time.Time) (queuerules.Decision, error) {
 	if isHeldFlow(i) {
 		retry := occurrence.RetryQuarantined{Scope: req.Scope, ID: req.ID, Operator: req.Operator, Reason: req.Reason}
@@ -86,8 +115,9 @@ func isHeldFlow(i queuerules.Item) bool {
 	return flows.IsFlow(i) && i.State == occurrence.Waiting && !i.HeldSince.IsZero()
 }
 
-// noteFlowChange follows a request that has changed a job. before is the job as it was.
-func (b *queueBatch) noteFlowChange(op string, before queuerules.Item) {
+// addFlowChange remembers that a request has cancelled, retried or woken the job of a flow, for [queueBatch.tellFlows].
+// before is the job as it was. Other jobs are ignored.
+func (b *queueBatch) addFlowChange(op string, before queuerules.Item) {
 	if !flows.IsFlow(before) {
 		return
 	}
@@ -101,9 +131,9 @@ func (b *queueBatch) noteFlowChange(op string, before queuerules.Item) {
 	}
 }
 
-// noteFlowCauses follows the decision of a request. It notes the flows that the request has replaced, and that it is the cause of the
-// changes that have none yet.
-func (b *queueBatch) noteFlowCauses(r *queueRequest) {
+// attributeFlowChanges adds the flows that a request has replaced to the batch's flow changes, and makes the request
+// the cause of all changes that have none yet. Call it after each request is decided.
+func (b *queueBatch) attributeFlowChanges(r *queueRequest) {
 	queue := b.queues[r.scope]
 	for _, job := range queue.replacedFlows {
 		b.flowChanges = append(b.flowChanges, flows.Change{Job: job, Kind: flows.Aborted})
@@ -114,7 +144,8 @@ func (b *queueBatch) noteFlowCauses(r *queueRequest) {
 	}
 }
 
-// tellFlows follows the write of a batch.
+// tellFlows applies the batch's flow changes to the flows' own records, and gives each request the reports of unread
+// signals that it has caused. Call it after the batch has written.
 func (b *queueBatch) tellFlows(ctx context.Context, tx driver.Tx) error {
 	reports, err := flows.Follow(ctx, tx, b.rows, b.flowChanges)
 	for i, unread := range reports {

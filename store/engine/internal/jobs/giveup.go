@@ -14,7 +14,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// giveUp follows the write of a batch. It also serves the jobs that an operator has tried to cancel.
+// giveUp records the compensation of each quarantined job whose kind gives up. That includes a job that an operator has
+// tried to cancel. Call it after the batch has written.
 func (b *queueBatch) giveUp(ctx context.Context, tx driver.Tx, now time.Time) error {
 	var failed []jobqueue.FailedJob
 	for _, r := range b.requests {
@@ -29,8 +30,8 @@ func (b *queueBatch) giveUp(ctx context.Context, tx driver.Tx, now time.Time) er
 	return jobqueue.GiveUp(ctx, tx, failed, now)
 }
 
-// closeGivenUp follows the write of a batch. It cancels the jobs whose compensations have completed with ClosesGivenUp. These jobs have
-// passed their order keys on already, and take no slot.
+// closeGivenUp cancels the given-up jobs whose compensations have completed with ClosesGivenUp. These jobs have passed
+// their order keys on already, and take no slot. Call it after the batch has written.
 func (b *queueBatch) closeGivenUp(ctx context.Context, tx driver.Tx, now time.Time) error {
 	if !slices.ContainsFunc(b.requests, func(r *queueRequest) bool { return r.closesGivenUp }) {
 		return nil
@@ -66,12 +67,14 @@ func (b *queueBatch) closeGivenUp(ctx context.Context, tx driver.Tx, now time.Ti
 	return tx.Write(ctx, closed.Write)
 }
 
+// needsGivingUp reports whether a job still needs its compensation recorded. It is false if the batch has not read the
+// row of the job's kind.
 func (queue *openQueue) needsGivingUp(i *openItem) bool {
-	t := queue.queueTriggers[i.Trigger]
+	t := queue.kindRows[i.Trigger]
 	return t != nil && jobqueue.NeedsGivingUp(i.Item, t.QueueTriggerRow)
 }
 
-// readCompensations finds out which of the jobs to cancel are still needed by those that compensate for them.
+// readCompensations sets isCompensating on each job to cancel whose compensation has not ended, and so still needs it.
 func (b *queueBatch) readCompensations(ctx context.Context, tx driver.Tx) error {
 	if !slices.ContainsFunc(b.requests, func(r *queueRequest) bool { return r.op == "cancel" }) {
 		return nil

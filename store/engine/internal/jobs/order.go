@@ -14,15 +14,38 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A batch blocks new jobs and unblocks the successors of those that end. The rules for that are in jobqueue/order.go.
+// Jobs with the same order key run one after another. So a batch inserts a new job as blocked if an earlier one has its
+// key, and unblocks the successor of a job that ends. The rules are in jobqueue/order.go.
 
 var lastOfOrder = table.With(jobqueue.FirstOfOrder, table.Reversed)
 
 // An orderKey names the jobs of one queue that run one after another.
 type orderKey struct{ trigger, key string }
 
-// findBacklogs returns the read for the last two ready jobs of each order key that records have. In a user's transaction it reads
-// nothing, because a record must lock nothing for so long.
+// recordsOrderKey reports whether any record of the request has an order key.
+func (r *queueRequest) recordsOrderKey() bool {
+	for i := range r.records {
+		if r.records[i].OrderKey != "" {
+			return true
+		}
+	}
+	return false
+}
+
+// hasOrderKeys reports whether any job that the batch has read or created has an order key.
+func (b *queueBatch) hasOrderKeys() bool {
+	for _, queue := range b.queues {
+		for _, i := range queue.items {
+			if i.OrderKey != "" {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// findBacklogs returns the read that finds the last two ready jobs of each recorded order key. It leaves out the
+// records of a user's transaction, because those would hold their locks for too long.
 func (b *queueBatch) findBacklogs() *table.Read[schema.OccurrenceRow] {
 	read := table.Find(lastOfOrder)
 	read.Limit = 2
@@ -43,18 +66,21 @@ func (b *queueBatch) findBacklogs() *table.Read[schema.OccurrenceRow] {
 	return read
 }
 
+// readyWithKey returns the look-up for the ready jobs of an order key.
 func readyWithKey(queue int64, key orderKey) schema.OccurrenceRow {
 	row := schema.QueueTriggerRow{Queue: queue, Trigger: key.trigger}.In(schema.Ready)
 	row.OrderKey = key.key
 	return row
 }
 
+// addToBacklog keeps the number of a ready job that [queueBatch.findBacklogs] has found.
 func (queue *openQueue) addToBacklog(row schema.OccurrenceRow) {
 	key := orderKey{row.Trigger, row.OrderKey}
 	queue.backlogs[key] = append(queue.backlogs[key], row.Number)
 }
 
-// blockRecords decides which of the new jobs are inserted as blocked.
+// blockRecords decides which new jobs are inserted as blocked, because an earlier job has their order key. It locks the
+// stored job behind which one is blocked. Call it before the batch writes.
 func (b *queueBatch) blockRecords(ctx context.Context, tx driver.Tx, now time.Time) error {
 	locked := table.Find(jobqueue.LockEntryIfFree)
 	firsts := map[jobqueue.JobKey]*openItem{} // the first new job of each key, by the stored one before it
@@ -102,7 +128,8 @@ func (queue *openQueue) newWithKeys() (items []*openItem) {
 	return items
 }
 
-// unblockSuccessors follows the write of a batch.
+// unblockSuccessors unblocks the next job of each order key whose job the batch has ended. Call it after the batch has
+// written.
 func (b *queueBatch) unblockSuccessors(ctx context.Context, tx driver.Tx) error {
 	ended := map[string][]schema.OccurrenceRow{} // by event store
 	for scope, queue := range b.queues {

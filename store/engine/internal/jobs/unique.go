@@ -31,10 +31,10 @@ var (
 	numberAt = table.With(phaseAt, table.Show("queue_key number"))
 )
 
-// A uniqueKey is one of a trigger in a queue.
+// A uniqueKey names a unique key of one job kind, within a queue.
 type uniqueKey struct{ trigger, key string }
 
-// An openKey is a unique key that records ask for.
+// An openKey is a batch's copy of a unique key that its records ask for.
 type openKey struct {
 	holder *openItem // the latest job with it, or nil if that has begun
 	exists bool      // in the database
@@ -89,11 +89,11 @@ func (b *queueBatch) readUniqueKeys(ctx context.Context, tx driver.Tx) error {
 		byNumber[jobqueue.JobKey{Queue: row.Queue, Number: row.Number}] = key
 		phases.Add(schema.OccurrenceRowAt(row.Queue, row.Number))
 	}
-	taken := findRoom(byNumber)
+	taken := findFreeNumbers(byNumber)
 	if err := tx.Read(ctx, &phases.Read, &taken.Read); err != nil {
 		return err
 	}
-	noteRoom(byNumber, taken)
+	countFreeNumbers(byNumber, taken)
 	holders := table.Find(jobqueue.LockOccurrence)
 	recordedAt := map[jobqueue.JobKey]time.Time{} // it never changes, so the locking read can leave it out
 	for row := range phases.Each {
@@ -121,8 +121,8 @@ func (b *queueBatch) readUniqueKeys(ctx context.Context, tx driver.Tx) error {
 	return nil
 }
 
-// findRoom returns the read for the numbers that replacements of the holders would take.
-func findRoom(byHolder map[jobqueue.JobKey]*openKey) *table.Read[schema.OccurrenceRow] {
+// findFreeNumbers returns the read for the numbers that replacements of the holders would take.
+func findFreeNumbers(byHolder map[jobqueue.JobKey]*openKey) *table.Read[schema.OccurrenceRow] {
 	read := table.Find(numberAt)
 	for holder, key := range byHolder {
 		for n := range key.replacements {
@@ -132,8 +132,9 @@ func findRoom(byHolder map[jobqueue.JobKey]*openKey) *table.Read[schema.Occurren
 	return read
 }
 
-// noteRoom tells each key how many numbers before its holder's are free. taken is the result of [findRoom].
-func noteRoom(byHolder map[jobqueue.JobKey]*openKey, taken *table.Read[schema.OccurrenceRow]) {
+// countFreeNumbers sets for each key how many numbers before its holder's are free. taken is the result of
+// [findFreeNumbers].
+func countFreeNumbers(byHolder map[jobqueue.JobKey]*openKey, taken *table.Read[schema.OccurrenceRow]) {
 	isTaken := map[jobqueue.JobKey]bool{}
 	for row := range taken.Each {
 		isTaken[jobqueue.KeyOf(row)] = true

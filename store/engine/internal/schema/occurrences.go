@@ -18,37 +18,40 @@ import (
 )
 
 type (
-	// An OccurrenceRow is one job.
+	// An OccurrenceRow is a job as the table occurrences stores it.
 	OccurrenceRow struct {
 		Queue int64
 		queuerules.Item
 		Phase Phase
-		At    int64
+		At    int64  // orders the jobs of one kind and phase in the due index
 		Acts  []byte // [OccurrenceActs], in JSON
 		Wake  Wake
 
-		// TraceAndMeta is the column trace: see [telemetry.JoinMeta]. [OccurrenceRow.ToItem] fills the item's two
-		// fields from it.
+		// TraceAndMeta is the column trace, which holds both the trace and the metadata: see [telemetry.JoinMeta].
+		// [OccurrenceRow.ToItem] splits it again.
 		TraceAndMeta string
 	}
 
-	// A Phase is the state of a job as the due index has it.
+	// A Phase is a job's state as it is stored. Unlike the API, it tells ready jobs from delayed ones, and marks pruned
+	// jobs.
 	Phase int64
 
-	// An IDRow has what a repeated record is compared with. Only erasure changes it, so it has a table of its own: its index
-	// would make each change of an occurrence a third more expensive.
+	// An IDRow leads from a job's id to its number, and has what a repeated record is compared with. Only erasure
+	// changes it, so it has a table of its own: as an index of the jobs, it would make each change of a job a third
+	// more expensive.
 	IDRow struct {
 		Queue  int64
 		ID     [32]byte
 		Number uint64
-		Sum    [32]byte // of the payload's canonical form
+		Sum    [32]byte // the hash of the payload's canonical form
 		Kind   string
 
 		IsGenerated bool // nobody can record the id again, so pruning deletes both rows of the job
 	}
 )
 
-// The phases of an occurrence. "The states of a job" in ARCHITECTURE.md has their transitions, and what the column at holds in each.
+// The phases of an occurrence. "The states of a job" in ARCHITECTURE.md has their transitions, and what the column at
+// holds in each.
 const (
 	Ready       Phase = 1
 	Delayed     Phase = 2
@@ -59,10 +62,10 @@ const (
 	Pruned      Phase = 10 // is added to completed and cancelled
 )
 
-// KeepsFailures reports whether the jobs of a phase have the errors of their recent attempts.
+// KeepsFailures reports whether jobs in this phase store the errors of their recent attempts.
 //
-// An error can quote a payload, and pruning and erasure keep the column acts of a job that is completed or cancelled.
-// So such a job must not have them.
+// Completed and cancelled jobs must not: an error can quote the payload, and pruning and erasure keep their column
+// acts.
 func (p Phase) KeepsFailures() bool { return p < Completed || p == Quarantined }
 
 // The tables and common queries of jobs. The due index is stored as occurrences_agenda.
@@ -117,12 +120,12 @@ var (
 	OccurrenceAt    = table.NewQuery(OccurrenceTable, "queue_key number", "", table.Confirmed)
 )
 
-// NewIDRow returns the row for the id of a new job that has its number.
+// NewIDRow returns the [IDRow] of a new job. The job must have its number.
 func NewIDRow(queue int64, i *queuerules.Item) IDRow {
 	return IDRow{Queue: queue, ID: IDOf(i.ID), Number: i.Number, Sum: i.Sum, Kind: string(i.Kind), IsGenerated: i.HasGeneratedID}
 }
 
-// NewOccurrenceRow returns the row of an item as it is now.
+// NewOccurrenceRow converts a job to its row. now decides whether a waiting job is ready or delayed.
 func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceRow {
 	r := OccurrenceRow{Queue: queue, Item: i, TraceAndMeta: telemetry.JoinMeta(i.Trace, i.Meta)}
 	switch i.State {
@@ -173,7 +176,7 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 	return r
 }
 
-// ToItem returns the item of a row.
+// ToItem converts a row to the job that the rules work on. scope is that of the row's queue.
 func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 	i := r.Item
 	i.Scope = scope
@@ -226,7 +229,8 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 	return i
 }
 
-// CountedAttempts returns the attempts that count against the limit. It needs the columns attempt and acts.
+// CountedAttempts returns how many of the job's attempts count against the attempt limit. The row must have the columns
+// attempt and acts.
 func (r *OccurrenceRow) CountedAttempts() int {
 	if len(r.Acts) == 0 {
 		return r.Attempt
@@ -237,19 +241,21 @@ func (r *OccurrenceRow) CountedAttempts() int {
 // CanRunAgain reports whether the job is neither completed nor cancelled.
 func (r *OccurrenceRow) CanRunAgain() bool { return r.Phase < Completed || r.Phase == Quarantined }
 
-// IsStopping reports whether the job was cancelled while it ran, and was not given back.
+// IsStopping reports whether the job was cancelled while it ran, and its worker has not given it back yet.
 func (r *OccurrenceRow) IsStopping() bool {
 	return r.Phase == Cancelled && !r.EndedAt.IsZero() && r.At > r.EndedAt.UnixMicro()
 }
 
-// BlockedOffset is added to the column at of a blocked job. It is far above every priority.
+// BlockedOffset is added to the column at of a job that waits for its order key. It is far above every priority, so
+// claims don't reach such jobs.
 const BlockedOffset = 1 << 40
 
-// IsBlocked reports whether a ready job was moved out of the way of claims, because an earlier job with its order key is unfinished.
-// It comes after all other ready jobs in the due index.
+// IsBlocked reports whether a ready job was moved out of the way of claims, because an earlier job with its order key
+// is unfinished. It comes after all other ready jobs in the due index.
 func (r *OccurrenceRow) IsBlocked() bool { return r.Phase == Ready && r.At > BlockedOffset/2 }
 
-// SetReady makes a waiting job ready, and says whether it is blocked. It needs the columns of [OccurrenceRow.ReadyAt].
+// SetReady makes a waiting job ready, and blocks it if isBlocked is set. The row must have the columns that
+// [OccurrenceRow.ReadyAt] needs.
 func (r *OccurrenceRow) SetReady(eventStore string, isBlocked bool) {
 	r.Phase = Ready
 	r.At = r.ReadyAt()
@@ -259,18 +265,19 @@ func (r *OccurrenceRow) SetReady(eventStore string, isBlocked bool) {
 	r.SetWake(eventStore)
 }
 
-// OccurrenceRowAt returns the look-up of an occurrence by its primary key.
+// OccurrenceRowAt returns a row with only a job's primary key, for a look-up.
 func OccurrenceRowAt(queue int64, number uint64) OccurrenceRow {
 	return OccurrenceRow{Queue: queue, Item: queuerules.Item{Occurrence: occurrence.Occurrence{Number: number}}}
 }
 
-// IDOf returns an occurrence's id as it is stored.
+// IDOf converts a job's id from hexadecimal to the 32 bytes that are stored. The id must be valid.
 func IDOf(id string) (b [32]byte) {
 	_, _ = hex.Decode(b[:], []byte(id)) // it is one of ours
 	return b
 }
 
-// A DueIndexEntry tells whether an occurrence has changed since a claim has read the due index.
+// A DueIndexEntry is a job's position in the due index, with its counted attempts. A claim compares two of them to see
+// whether the job has changed since it read the index.
 type DueIndexEntry struct {
 	Phase   Phase
 	at      int64
@@ -282,20 +289,21 @@ func (r *OccurrenceRow) Entry() DueIndexEntry {
 	return DueIndexEntry{r.Phase, r.At, r.CountedAttempts()}
 }
 
-// IsInSlot is [OccurrenceRow.IsInSlot].
+// IsInSlot reports whether the job is ready and lies in the bucket of a limit key: see [Slot].
 func (e DueIndexEntry) IsInSlot() bool { return e.Phase == Ready && isSlot(e.at) }
 
-// QueueTrigger returns the key of the row's trigger.
+// QueueTrigger returns the key of the row that the job's kind has in its queue.
 func (r *OccurrenceRow) QueueTrigger() QueueTriggerKey { return QueueTriggerKey{r.Queue, r.Trigger} }
 
-// ItemOf returns an item with nothing but a trigger, for look-ups.
+// ItemOf returns a job with nothing but its kind, for a look-up.
 func ItemOf(trigger string) queuerules.Item {
 	return queuerules.Item{Occurrence: occurrence.Occurrence{Trigger: trigger}}
 }
 
+// numberShift is how many low bits of a job's number follow its time in µs, so that 1,024 jobs fit into each µs.
 const numberShift = 10
 
-// NumberAt returns the least number that a job gets at a time.
+// NumberAt returns the lowest number that a job recorded at t can get.
 func NumberAt(t time.Time) uint64 {
 	return uint64(min(max(t.UnixMicro(), 0), math.MaxInt64>>numberShift)) << numberShift
 }
@@ -305,14 +313,14 @@ func TimeOfNumber(number uint64) time.Time {
 	return time.UnixMicro(int64(number >> numberShift)) //nolint:gosec // the shift makes it fit
 }
 
-// An OccurrenceActs has what operators have done with an occurrence, and other fields that few jobs have at a time. It is stored as JSON.
-//
-// A new field needs no migration, unlike a column of its own.
+// OccurrenceActs is the content of a job's column acts, in JSON: what operators have done with the job, and other
+// fields that few jobs have at a time. A new field needs no migration, unlike a column of its own.
 type OccurrenceActs struct {
 	Retried, Cancelled occurrence.Act `json:",omitzero"`
-	KeyErased          bool           `json:",omitzero"` // it was erased while it held an order key
+	KeyErased          bool           `json:",omitzero"` // the job was erased while it held an order key
 
-	// ClaimedAt is Unix time in µs, and is stored only while the job is leased. An older release leaves it behind in a completed job.
+	// ClaimedAt is the time of the claim, in Unix µs. It is stored only while the job is leased, but an older release
+	// leaves it behind in a completed job.
 	ClaimedAt       int64 `json:",omitzero"`
 	EarlierAttempts int   `json:",omitzero"` // see [occurrence.Occurrence]
 
@@ -320,7 +328,7 @@ type OccurrenceActs struct {
 	IsVoided  bool `json:",omitzero"`
 
 	Uncounted int       `json:",omitzero"` // see [occurrence.Occurrence].UncountedAttempts
-	HeldSince time.Time `json:",omitzero"` // an older release leaves it behind too
+	HeldSince time.Time `json:",omitzero"` // an older release leaves it behind when the job ends
 	WaitsFor  string    `json:",omitzero"`
 
 	// These are stored only in some phases: see [Phase.KeepsFailures].
@@ -332,16 +340,17 @@ type OccurrenceActs struct {
 	IsRequeued      bool         `json:",omitzero"` // see [queuerules.Item]
 	IsStopped       bool         `json:",omitzero"` // see [queuerules.Item]; only while the job is quarantined
 
-	// A pruned flow can't be deleted before its children. Without either of these fields, it is not known how many are still stored.
+	// Children counts the stored children of a pruned flow, which can't be deleted before them. If neither it nor
+	// HasNoChildren is set, the count is unknown.
 	Children      int  `json:",omitzero"`
 	HasNoChildren bool `json:",omitzero"`
 }
 
-// claimPrefix begins the JSON of a job that has nothing but ClaimedAt. Each claim writes such a text, and each completion reads it, so
-// both do without reflection.
+// claimPrefix begins the JSON of an [OccurrenceActs] that has nothing but ClaimedAt. Each claim writes such a text and
+// each completion reads it, so both avoid reflection.
 const claimPrefix = `{"ClaimedAt":`
 
-// encode returns nil for the zero value.
+// encode returns the JSON for the column acts, or nil if all fields are zero.
 func (a OccurrenceActs) encode() []byte {
 	switch a {
 	case OccurrenceActs{}:
@@ -354,7 +363,7 @@ func (a OccurrenceActs) encode() []byte {
 	return failurelog.Marshal(a)
 }
 
-// DecodeActs returns what the column acts has.
+// DecodeActs decodes the job's column acts. An empty column gives the zero value.
 func (r *OccurrenceRow) DecodeActs() OccurrenceActs {
 	if len(r.Acts) == 0 {
 		return OccurrenceActs{}
@@ -373,7 +382,7 @@ func (r *OccurrenceRow) HasSameActs(other *OccurrenceRow) bool {
 	return bytes.Equal(r.Acts, other.Acts) || bytes.Equal(r.DecodeActs().encode(), other.DecodeActs().encode())
 }
 
-// decodeClaim reads JSON that has nothing but ClaimedAt.
+// decodeClaim parses a column acts that has nothing but ClaimedAt. For any other JSON, isAlone is false.
 func decodeClaim(text []byte) (claimedAt int64, isAlone bool) {
 	rest, hasPrefix := bytes.CutPrefix(text, []byte(claimPrefix))
 	digits, isClosed := bytes.CutSuffix(rest, []byte("}"))

@@ -12,29 +12,30 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// The occurrences of a queue begin with its key. They are numbered in the order in which they were
-// recorded. The due index has all that a claim needs: it is ordered by trigger, phase and at.
+// The primary key of a job is its queue's key and a number, which follows the order of recording. The due index has all
+// that a claim needs: it is ordered by queue, kind, phase and at.
 type (
-	// A QueueRow gives a scope its key.
+	// A QueueRow maps a scope to the key by which jobs and other rows refer to their queue.
 	QueueRow struct {
 		Key int64
 		countersign.Scope
 	}
 
-	// A QueueTriggerRow has the settings of a trigger in a queue. Claims lock it.
+	// A QueueTriggerRow has the settings and counters of one job kind in one queue. Claims lock it.
 	QueueTriggerRow struct {
 		Queue   int64
 		Trigger string
 		occurrence.Settings
-		Leases int // at least as many as there are; a claim counts them near the limit
+		// Leases is an upper bound of the kind's running jobs. A claim counts them exactly when it nears the limit.
+		Leases int
 
-		RateAt  time.Time // see [queuerules.Bucket]
+		RateAt  time.Time // when the rate limit's bucket is full again: see [queuerules.Bucket]
 		Defined string    // the [occurrence.Definition] that a claim has applied last, in JSON; see also [Overrides]
 
-		// Turn says when a claim has last served the queue through this trigger while others waited, like the number of
-		// a job. It is only a hint.
+		// Turn orders queues for round-robin. It says when a claim has last served this kind in this queue while others
+		// waited, in the unit of job numbers. It is only a hint.
 		Turn uint64
-		// KeyTurns has the [KeyTurns], which are only a hint too.
+		// KeyTurns is the encoded [KeyTurns], for round-robin among limit keys. It is only a hint too.
 		KeyTurns []byte
 
 		// Configured says in JSON which settings are a tenant's own. Package jobqueue reads and writes it.
@@ -77,52 +78,54 @@ var (
 	QueueByScope = table.NewQuery(QueueTable, "event_store application namespace", "")
 )
 
-// A QueueTriggerKey names a trigger in a queue.
+// A QueueTriggerKey is the primary key of a [QueueTriggerRow]: one job kind in one queue.
 type QueueTriggerKey struct {
 	Queue   int64
 	Trigger string
 }
 
-// Compare orders keys like their rows, which is the order of locking.
+// Compare orders keys as the table does. Transactions lock the rows in this order.
 func (k QueueTriggerKey) Compare(other QueueTriggerKey) int {
 	return cmp.Or(cmp.Compare(k.Queue, other.Queue), cmp.Compare(k.Trigger, other.Trigger))
 }
 
-// Key returns the primary key.
+// Key returns the row's primary key.
 func (r QueueTriggerRow) Key() QueueTriggerKey { return QueueTriggerKey{r.Queue, r.Trigger} }
 
-// In returns the look-up for the trigger's occurrences in a phase.
+// In returns the look-up for this kind's jobs in one phase.
 func (r QueueTriggerRow) In(p Phase) OccurrenceRow {
 	return OccurrenceRow{Queue: r.Queue, Item: ItemOf(r.Trigger), Phase: p}
 }
 
-// StoppingAt returns the look-up for the cancelled jobs of a trigger that may still run.
+// StoppingAt returns the look-up for this kind's cancelled jobs whose leases have not ended by now, and which may still
+// be running.
 func (r QueueTriggerRow) StoppingAt(now time.Time) OccurrenceRow {
 	row := r.In(Cancelled)
 	row.At = now.UnixMicro()
 	return row
 }
 
-// IsUnlimited reports whether claims need not count the trigger's leases. They store [occurrence.Unlimited] as its
-// Leases instead, so that claims count them as soon as it has a limit again.
+// IsUnlimited reports whether the kind has no concurrency limit, so that claims need not count its leases. They store
+// [occurrence.Unlimited] in Leases instead, which forces a count as soon as the kind has a limit again.
 func (r QueueTriggerRow) IsUnlimited() bool { return r.LiveLeases == occurrence.Unlimited }
 
-// AreAttemptsUnlimited is [queuerules.AreAttemptsUnlimited] for a job of the trigger. It decodes the definition only
-// for a job with an order key.
+// AreAttemptsUnlimited reports whether a job of this kind is retried without limit: see
+// [queuerules.AreAttemptsUnlimited]. It decodes the definition only for a job with an order key.
 func (r QueueTriggerRow) AreAttemptsUnlimited(job queuerules.Item) bool {
 	return job.OrderKey != "" && queuerules.AreAttemptsUnlimited(job, r.AttemptLimit, r.Definition())
 }
 
-// Bucket returns the state of the trigger's rate limit.
+// Bucket returns the token bucket of the kind's rate limit.
 func (r QueueTriggerRow) Bucket() queuerules.Bucket {
 	return queuerules.Bucket{Limit: r.RateLimit, FullAt: r.RateAt}
 }
 
-// FormerDefaultConcurrency is the limit of a definition that formats 1 to 7 have stored without one.
+// FormerDefaultConcurrency is the concurrency limit of a kind whose definition was stored without one, by formats 1 to
+// 7.
 const FormerDefaultConcurrency = 32
 
-// A storedDefinition always has its LiveLeases in JSON. That tells a kind without a limit from one with the former
-// default.
+// A storedDefinition is the JSON form of an [occurrence.Definition]. It always includes LiveLeases, so that a kind
+// without a limit differs from one with [FormerDefaultConcurrency].
 type storedDefinition struct {
 	AttemptLimit int `json:",omitzero"`
 	LiveLeases   int
@@ -130,7 +133,8 @@ type storedDefinition struct {
 	GivesUp      bool                 `json:",omitzero"`
 }
 
-// Definition returns the definition in the column defined. It spells out [FormerDefaultConcurrency].
+// Definition decodes the column defined: the kind's options as a claim has last applied them. If they were stored
+// without a concurrency, it fills in [FormerDefaultConcurrency].
 func (r QueueTriggerRow) Definition() (d occurrence.Definition) {
 	if defined := r.ProgramDefined(); defined != "" {
 		d.LiveLeases = FormerDefaultConcurrency
@@ -139,15 +143,15 @@ func (r QueueTriggerRow) Definition() (d occurrence.Definition) {
 	return d
 }
 
-// EncodeDefinition returns a value for the column defined.
+// EncodeDefinition returns a kind's definition as the JSON for the column defined.
 func EncodeDefinition(d occurrence.Definition) string {
 	text, _ := json.Marshal(storedDefinition(d)) // numbers can always be encoded
 	return string(text)
 }
 
-// Overrides says which limits of a trigger an operator has set. They hold until an operator changes them, whatever the program
-// says in definitions and in ConfigureTrigger. Otherwise a rolling deployment would undo them, because its claims apply the old and
-// the new options by turns.
+// Overrides says which limits of a job kind an operator has set. They hold until an operator changes them, whatever the
+// program says in definitions and in ConfigureTrigger. Otherwise a rolling deployment would undo them, because its
+// claims apply the old and the new options alternately.
 //
 // The operator's values are in the usual columns, so claims obey them without knowing of overrides.
 type Overrides struct{ LiveLeases, RateLimit bool }
@@ -181,7 +185,8 @@ func (r QueueTriggerRow) hiddenLimits() (hidden hiddenLimits) {
 	return hidden
 }
 
-// ProgramDefined returns the column defined as it would be without an override. It decodes nothing, because each claim asks for it.
+// ProgramDefined returns the column defined without the part that an operator's override has added. It cuts the text
+// instead of decoding it, because every claim calls it.
 func (r QueueTriggerRow) ProgramDefined() string {
 	members, _, isOverridden := strings.Cut(r.Defined, overrideKey)
 	if !isOverridden {
@@ -193,7 +198,7 @@ func (r QueueTriggerRow) ProgramDefined() string {
 	return ""
 }
 
-// WithoutOverrides returns the row as the program alone would have made it.
+// WithoutOverrides returns the row with the program's own limits in place of those that an operator has set.
 func (r QueueTriggerRow) WithoutOverrides() QueueTriggerRow {
 	hidden := r.hiddenLimits()
 	if hidden.LiveLeases != nil {

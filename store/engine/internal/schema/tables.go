@@ -23,8 +23,8 @@ var tables = withPartitions([]*driver.Table{
 	&MessageIDTable.Table,
 })
 
-// Children are the tables whose rows begin with the key of a parent, by the name of the parent's table. An unfinished erasure stores
-// a position in these lists.
+// Children are the tables whose rows begin with the key of a parent, by the name of the parent's table. An unfinished
+// erasure stores a position in these lists.
 var Children = map[string][]*driver.Table{
 	OwnerTable.Name: {
 		&OutboxTable.Table, &HistoryTable.Table, &SnapshotTable.Table, &InboxTable.Table,
@@ -40,8 +40,8 @@ var Children = map[string][]*driver.Table{
 //
 // What a request writes must be in one partition: see [driver.Partition]. On a sharded database this is stored format.
 //
-// The unit of sequences and queues is the namespace. A receipt is unique among all sequences of its namespace, and commits with an
-// append to any of them, or with a step of a job. The tables that this file does not name are common.
+// The unit of sequences and queues is the namespace. A receipt is unique among all sequences of its namespace, and
+// commits with an append to any of them, or with a step of a job. The tables that are not named here are common.
 func withPartitions(tables []*driver.Table) []*driver.Table {
 	table.PartitionBy(&AnswerTable.Table, "handler message_id")
 	AnswerTable.Partition.EmptyIsCommon = true // see PrunedRow
@@ -67,7 +67,8 @@ func withPartitions(tables []*driver.Table) []*driver.Table {
 	table.PartitionBy(&ObserverTable.Table, "event_store namespace")
 	table.PartitionBy(&QueueTable.Table, "event_store namespace")
 
-	// The labels of jobs and answers are with their records. Those of the other kinds are not, because these have only one name.
+	// The labels of jobs and answers are with their records. Those of the other kinds are not, because these have only
+	// one name.
 	table.PartitionBy(&LabelTable.Table, "key_a key_b")
 
 	for _, parent := range tables {

@@ -15,20 +15,21 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// A codec encodes and decodes the rows of one table. Every pointer that it gets must point to the row type that it was made for. The
-// generic types ensure that: only a Table[R] hands out the Query[R], Read[R] and Write[R] that have its codec.
+// A codec converts the rows of one table between their Go struct and the driver's values. Every pointer that it gets
+// must point to the row type that it was made for. The generic types ensure that: only a Table[R] hands out the
+// Query[R], Read[R] and Write[R] that have its codec.
 //
 // It keeps no pointer to a row, so rows stay on their callers' stacks.
 type codec struct {
 	fields  []field // one for each column
 	rowSize uintptr
 
-	// last has a *[]any with the value that each column had when it was last encoded. Rows often have the same value as the one
-	// before, and then share it.
+	// last pools a *[]any with the value that each column had when it was last encoded. Rows often repeat a value, and
+	// reusing its interface value saves an allocation.
 	last sync.Pool
 }
 
-// newCodec returns the codec for rows like the one that the columns are bound to. row is a pointer.
+// newCodec returns the codec of a row type. row points to a sample row, whose fields the columns are bound to.
 func newCodec(row any, columns []Column) *codec {
 	sample := reflect.ValueOf(row)
 	c := &codec{rowSize: sample.Type().Elem().Size()}
@@ -45,14 +46,15 @@ type rowSlice struct {
 	n     int
 }
 
-// oneRow returns the slice of a single row.
+// oneRow returns a [rowSlice] that has only the given row.
 func oneRow(row unsafe.Pointer) rowSlice { return rowSlice{row, 1} }
 
 func (c *codec) rowAt(rows rowSlice, i int) unsafe.Pointer {
 	return unsafe.Add(rows.first, uintptr(i)*c.rowSize)
 }
 
-// encode adds some columns of the rows to those of a driver.
+// encode appends one driver row to to for each of the rows, with the values of the given columns. An optional column
+// whose field is zero stays nil.
 func (c *codec) encode(to *driver.Rows, columns []int, rows rowSlice) {
 	if rows.n == 0 {
 		return
@@ -72,7 +74,7 @@ func (c *codec) encode(to *driver.Rows, columns []int, rows rowSlice) {
 	c.last.Put(pooled)
 }
 
-// decode sets rows to what a read has found, beginning with its row number from. The rows must be zero.
+// decode fills rows with what a read has found, starting at the result with the index from. The rows must be zero.
 func (c *codec) decode(read *driver.Read, from int, rows rowSlice) {
 	columns := read.Shown()
 	for n := range rows.n {
@@ -88,14 +90,15 @@ func (c *codec) decode(read *driver.Read, from int, rows rowSlice) {
 	}
 }
 
-// A field is the place of a column in each row of a table. Its methods take a pointer to such a row.
+// A field says where a column's value lies in a row struct, and which Go type it has. Its methods take a pointer to
+// such a row.
 type field struct {
-	offset   uintptr // the whole field is inside the row
-	kind     kind    // of the Go type at that offset
+	offset   uintptr // from the start of the row; the whole field lies inside the row
+	kind     kind    // the Go type at that offset
 	optional bool
 }
 
-// A kind is one of the types of [Value].
+// A kind identifies the Go type of a field: one of those that [Value] allows.
 type kind uint8
 
 const (
@@ -126,7 +129,8 @@ var kinds = map[reflect.Type]kind{
 	reflect.TypeFor[[]eventlog.Tag](): kindTags,
 }
 
-// fieldOf finds the field of a column in the row that it was bound to. row is a pointer.
+// fieldOf returns the offset and type of the field that a column is bound to. row points to the sample row. It panics
+// if the field lies outside that row, or has a type that no column can hold.
 func fieldOf(row reflect.Value, c Column) field {
 	bound := reflect.ValueOf(c.field)
 	kind, known := kinds[bound.Type().Elem()]
@@ -152,7 +156,8 @@ func (f field) columnType() driver.Type {
 	return driver.Integer
 }
 
-// value returns what is stored of the field. If that equals last, it returns last, which saves an allocation.
+// value returns the field's value in the form that the driver stores. If that equals last, it returns last, which saves
+// an allocation.
 func (f field) value(row unsafe.Pointer, last any) any {
 	p := unsafe.Add(row, f.offset)
 	switch f.kind {
@@ -181,7 +186,8 @@ func (f field) value(row unsafe.Pointer, last any) any {
 	return n
 }
 
-// integer returns what is stored of a field whose column is a [driver.Integer]. Unsigned integers keep their bits.
+// integer returns the stored form of a field whose column is a [driver.Integer]. Unsigned integers keep their bits, and
+// times become Unix microseconds.
 func (f field) integer(row unsafe.Pointer) int64 {
 	p := unsafe.Add(row, f.offset)
 	switch f.kind {
@@ -204,7 +210,7 @@ func (f field) integer(row unsafe.Pointer) int64 {
 	panic("engine: the column holds no integer")
 }
 
-// set sets the field to what was stored of it.
+// set sets the field from a value that the driver has read.
 func (f field) set(row unsafe.Pointer, value any) {
 	p := unsafe.Add(row, f.offset)
 	switch f.kind {
@@ -233,7 +239,7 @@ func (f field) set(row unsafe.Pointer, value any) {
 	}
 }
 
-// isZero reports whether a field of an [OptionalValue] has no value.
+// isZero reports whether the field is zero or empty, so that an optional column stores no value for it.
 func (f field) isZero(row unsafe.Pointer) bool {
 	p := unsafe.Add(row, f.offset)
 	switch f.kind {
@@ -251,13 +257,14 @@ func (f field) isZero(row unsafe.Pointer) bool {
 	return f.integer(row) == 0
 }
 
-// decodeStrings does not decode into the row, because then all rows would escape to the heap.
+// decodeStrings decodes a JSON list of strings. It returns the list instead of decoding into the row, because then all
+// rows would escape to the heap.
 func decodeStrings(b []byte) (texts []string) {
 	_ = json.Unmarshal(b, &texts) // as field.value has written it
 	return texts
 }
 
-// encodeTags joins the keys of the tags with NUL. A key contains one itself.
+// encodeTags encodes event tags as their names and values, all separated by NUL.
 func encodeTags(tags []eventlog.Tag) []byte {
 	var b []byte
 	for i, t := range tags {
@@ -269,6 +276,7 @@ func encodeTags(tags []eventlog.Tag) []byte {
 	return b
 }
 
+// decodeTags reverses [encodeTags].
 func decodeTags(b []byte) []eventlog.Tag {
 	parts := strings.Split(string(b), "\x00")
 	tags := make([]eventlog.Tag, 0, len(parts)/2)

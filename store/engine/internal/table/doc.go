@@ -12,7 +12,7 @@
 // code of the library. So:
 //
 //   - [Table], [Query], [Read] and [Write] only add the row type to a struct that is not generic. The generic code passes on untyped
-//     pointers to rows, which only codec.go and field.go follow.
+//     pointers to rows, which only codec.go follows.
 //   - The functions that it calls are marked go:noinline, or else they would be copied into each instance.
 //   - Tables and queries have functions instead of methods, because Go compiles a function only where it is called. So a package that
 //     only reads a table compiles nothing to write it.

@@ -10,6 +10,7 @@ import (
 // A Read is a [driver.Read] with typed rows.
 type Read[R any] read
 
+// read is the part of [Read] that is not generic, so that it is compiled only once.
 type read struct {
 	Order, Shown, Single, Cut hidden
 
@@ -17,8 +18,8 @@ type read struct {
 	query *query
 }
 
-// Find starts a read. Each row is a look-up: only the columns count that the query is
-// made for.
+// Find returns a read that looks up the given rows, and sends nothing yet. Of each row it uses only the columns that
+// the query matches on.
 func Find[R any](q *Query[R], rows ...R) *Read[R] {
 	return (*Read[R])((*query)(q).find(rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)}))
 }
@@ -30,31 +31,32 @@ func (q *query) find(lookUps rowSlice) *read {
 	return r
 }
 
-// Typed gives typed access to what an untyped read of a table has found.
+// Typed wraps an untyped read of a table, so that its results can be decoded as rows of type R.
 func Typed[R any](t *Table[R], found driver.Read) *Read[R] {
 	return &Read[R]{Read: found, query: (*query)(t.AllRows)}
 }
 
-// Add adds a look-up.
+// Add adds a look-up to the read. It uses only those columns of row that the query matches on.
 func (r *Read[R]) Add(row R) { (*read)(r).add(rowSlice{unsafe.Pointer(&row), 1}) }
 
 //go:noinline
 func (r *read) add(lookUps rowSlice) { r.query.codec.encode(&r.LookUps, r.query.given, lookUps) }
 
-// Expect adds a row to what was found, for a read that is not carried out but checked.
+// Expect adds a row to a read's results without reading. It is for a read that states a condition, which the driver
+// checks later.
 func Expect[R any](r *Read[R], row R) {
 	r.Found.Width = len(r.Read.Shown())
 	r.query.codec.encode(&r.Found, r.Read.Shown(), oneRow(unsafe.Pointer(&row)))
 }
 
-// Rows returns what was found.
+// Rows decodes and returns all rows that the read has found.
 func (r *Read[R]) Rows() []R {
 	all := make([]R, r.Found.Len())
 	r.query.codec.decode(&r.Read, 0, rowSlice{unsafe.Pointer(unsafe.SliceData(all)), len(all)})
 	return all
 }
 
-// Each iterates over what was found.
+// Each iterates over the rows that the read has found, and decodes one at a time.
 func (r *Read[R]) Each(yield func(R) bool) {
 	for i := range r.Found.Len() {
 		if !yield(r.Row(i)) {
@@ -63,25 +65,26 @@ func (r *Read[R]) Each(yield func(R) bool) {
 	}
 }
 
-// Row returns one of the rows that were found.
+// Row decodes and returns the row with the index n among those that the read has found.
 func (r *Read[R]) Row(n int) (row R) {
 	r.query.codec.decode(&r.Read, n, rowSlice{unsafe.Pointer(&row), 1})
 	return row
 }
 
-// LookUp returns the values that a query takes from a row.
+// LookUp returns a row's values in the columns that a query matches on, in their stored form.
 func LookUp[R any](q *Query[R], row R) []any {
 	values := driver.Rows{Width: len(q.given)}
 	q.codec.encode(&values, q.given, oneRow(unsafe.Pointer(&row)))
 	return values.Values
 }
 
-// AtMost returns a bound for a column. value has the column's stored type.
+// AtMost returns the condition, for a purge, that a column is at most value. value must have the column's stored type.
 func AtMost[R any](t *Table[R], column string, value any) driver.Bound {
 	return driver.Bound{Column: Positions(&t.Table, column)[0], Value: value}
 }
 
-// Purge returns the deletion of those rows of a read that are within the bounds. The read then has the deleted rows.
+// Purge returns a purge that deletes the rows which the read would find, if they are within the bounds. After the
+// purge, the read's results are the deleted rows.
 func (r *Read[R]) Purge(bounds ...driver.Bound) driver.Purge {
 	return driver.Purge{Read: &r.Read, AtMost: bounds}
 }
@@ -89,15 +92,16 @@ func (r *Read[R]) Purge(bounds ...driver.Bound) driver.Purge {
 // A Write is a [driver.Write] with typed rows.
 type Write[R any] write
 
+// write is the part of [Write] that is not generic, so that it is compiled only once.
 type write struct {
 	Given, Len, Row hidden
 
 	driver.Write
 	codec *codec
-	given []int // see [driver.Change]
+	given []int // the columns that each row supplies: see [driver.Change.Given]
 }
 
-// A writer has the changes that every table has.
+// A writer holds a table's insert, put and delete, which are declared once so that drivers can cache their statements.
 type writer struct {
 	codec                  *codec
 	inserts, puts, deletes driver.Change
@@ -112,7 +116,8 @@ func newWriter(t *driver.Table, codec *codec) writer {
 	}
 }
 
-// start returns a value, so that a write can stay on the stack of whoever has asked for it.
+// start begins a write with its first rows. It returns a value and not a pointer, so that the write can stay on the
+// caller's stack.
 //
 //go:noinline
 func (t *writer) start(c *driver.Change, rows rowSlice) write {
@@ -122,35 +127,35 @@ func (t *writer) start(c *driver.Change, rows rowSlice) write {
 	return w
 }
 
-// Update sets columns of rows that exist. c is a change that [Setting] has made.
+// Update returns a write that sets some columns of existing rows. c names the columns, and comes from [Setting].
 func Update[R any](t *Table[R], c *driver.Change, rows ...R) *Write[R] {
 	return new(Write[R](t.writer.start(c, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)})))
 }
 
-// Insert adds new rows.
+// Insert returns a write that adds new rows. It fails if a row's key exists.
 func Insert[R any](t *Table[R], rows ...R) *Write[R] {
 	return new(Write[R](t.writer.start(&t.writer.inserts, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)})))
 }
 
-// Put adds rows, or replaces those with the same key.
+// Put returns a write that adds rows, or replaces those with the same key.
 func Put[R any](t *Table[R], rows ...R) *Write[R] {
 	return new(Write[R](t.writer.start(&t.writer.puts, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)})))
 }
 
-// Delete deletes the rows with the same keys.
+// Delete returns a write that deletes the rows with the keys of the given ones.
 func Delete[R any](t *Table[R], rows ...R) *Write[R] {
 	return new(Write[R](t.writer.start(&t.writer.deletes, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)})))
 }
 
-// Setting is a change that sets columns of rows that exist.
+// Setting declares a change for [Update] that sets the named columns. Spaces separate the names.
 func Setting(t *driver.Table, columns string) *driver.Change {
 	return &driver.Change{Kind: driver.Update, Table: t, Set: Positions(t, columns)}
 }
 
-// Grow makes room for n more rows.
+// Grow allocates space for n more rows in a write.
 func Grow(w *driver.Write, n int) { w.Values = slices.Grow(w.Values, n*w.Width) }
 
-// Add adds a row.
+// Add adds a row to the write. It encodes the row at once.
 func (w *Write[R]) Add(row R) { (*write)(w).add(rowSlice{unsafe.Pointer(&row), 1}) }
 
 //go:noinline

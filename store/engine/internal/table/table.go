@@ -21,8 +21,8 @@ type Table[R any] struct {
 	writer writer
 }
 
-// hidden is the type of a field that only hides an embedded method. For each row type, the compiler would generate up to four wrappers
-// of that method. These fields come first, because Go pads a struct that ends with an empty one.
+// hidden is the type of a field that only hides an embedded method. For each row type, the compiler would generate up
+// to four wrappers of that method. These fields come first, because Go pads a struct that ends with an empty one.
 type hidden struct{}
 
 // New describes a table. columns binds each column to a field of the row that it is given, with those of the key first.
@@ -104,8 +104,8 @@ type Column struct {
 	maxBytes int
 }
 
-// Max states the greatest length of the column's values as they are stored: see [driver.Column]. Nothing here checks it. A digest
-// needs none.
+// Max states the greatest length of the column's values as they are stored: see [driver.Column]. Nothing here checks
+// it. A digest needs none.
 func (c Column) Max(bytes int) Column {
 	c.maxBytes = bytes
 	return c
@@ -145,8 +145,9 @@ type query struct {
 	given []int // the columns that a look-up has values for
 }
 
-// NewQuery finds the rows that equal a given row in the first columns and are greater in
-// the others. There must be an index of these columns, in this order.
+// NewQuery declares a query. It finds the rows that match a look-up in the columns equal, and come after it in the
+// columns after. Spaces separate the names. The primary key or an index must begin with these columns in this order, or
+// else NewQuery panics.
 func NewQuery[R any](t *Table[R], equal, after string, options ...Option) *Query[R] {
 	return (*Query[R])(newQuery(&t.Table, t.writer.codec, equal, after, options))
 }
@@ -199,7 +200,7 @@ func (q *query) with(options []Option) *query {
 // An Option changes a query while it is declared. The fields of [driver.Query] say exactly what each one means.
 type Option func(*driver.Query)
 
-// Show returns only these columns.
+// Show makes a query return only the named columns.
 func Show(columns string) Option {
 	return func(q *driver.Query) { q.Columns = Positions(q.Table, columns) }
 }
@@ -221,7 +222,7 @@ func Locked(q *driver.Query) { q.Lock = true }
 // SkipLocked makes a [Locked] query leave out the rows that another transaction has locked.
 func SkipLocked(q *driver.Query) { q.Skip = true }
 
-// Confirmed makes reads wait until what they have found is durable: see [driver.Query].Durable. Use it for what callers acknowledge or
-// send out. Don't use it to look for work or to count it, so that polls and health checks go on while a standby is away. A query that is
-// derived from a confirmed one does not wait.
+// Confirmed makes reads wait until what they have found is durable: see [driver.Query].Durable. Use it for what callers
+// acknowledge or send out. Don't use it to look for work or to count it, so that polls and health checks go on while a
+// standby is away. A query that is derived from a confirmed one does not wait.
 func Confirmed(q *driver.Query) { q.Durable = true }

@@ -12,15 +12,18 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A CachedRow is a row that requests begin with: of an owner, a sequence, an event store or an observer.
+// A CachedRow is a row for the [RowCache], with the query that finds it. Cached are the rows that requests start from:
+// owners, sequences, event stores, observers and queues.
 type CachedRow struct {
-	Query *driver.Query // that finds it
+	Query *driver.Query
 	Row   []any
 }
 
-// A RowCache has the rows that the process has seen last. They tell where to look for what
-// belongs to them, and what a request can expect. They authorise nothing: every
-// transaction reads them again, or checks that they are unchanged.
+// A RowCache holds rows as the process has seen them last. It saves round trips in two ways. The key in a cached row
+// lets a request read the rows that belong to it without looking the key up first. And an optimistic write is decided
+// on cached rows instead of a read.
+//
+// The cache authorises nothing: every transaction reads the rows again, or checks that they are unchanged.
 //
 // An optimistic write saves a round trip if its rows are current, and wastes one if they are not. Two rules keep it
 // worth trying when several processes share a row:
@@ -29,7 +32,7 @@ type CachedRow struct {
 //   - After an optimistic write has failed, writes read the row first. They become optimistic again when one of them
 //     finds that the cached row was current. So processes that race for a row seldom guess.
 type RowCache struct {
-	parent *RowCache // of the store, if this is a transaction's
+	parent *RowCache // the store's cache, if this one belongs to a user's transaction
 
 	mu    sync.Mutex
 	known map[cacheKey]cacheEntry
@@ -37,10 +40,11 @@ type RowCache struct {
 
 // A cacheEntry is a row, and how far optimistic writes can rely on it. The zero value stands for an unknown row.
 type cacheEntry struct {
-	row   []any // is replaced, and never changed
+	row   []any // never modified, only replaced
 	trust trust
 }
 
+// trust says whether the next write of a cached row may be optimistic.
 type trust uint8
 
 const (
@@ -49,10 +53,12 @@ const (
 	doubted                  // writes read the row, until one finds that the cached row was current
 )
 
-// Child returns the cache of a caller's transaction. It finds the rows of r, and adds to them only in [RowCache.Publish].
+// Child returns a cache for a user's transaction. It also finds the rows of r, but adds its own rows to r only in
+// [RowCache.Publish].
 func (r *RowCache) Child() *RowCache { return &RowCache{parent: r} }
 
-// Publish gives the rows that a query has found to the parent. Call it after the child's transaction has committed.
+// Publish copies the rows of one query from a transaction's cache to the store's. Call it after the transaction has
+// committed.
 func (r *RowCache) Publish(q *driver.Query) {
 	along := lookUpKey(q).along
 	r.mu.Lock()
@@ -64,16 +70,16 @@ func (r *RowCache) Publish(q *driver.Query) {
 	}
 }
 
-// maxCachedRows is how many a process remembers, with a few hundred bytes for each.
+// maxCachedRows is the size at which a [RowCache] is emptied. Each row takes a few hundred bytes.
 const maxCachedRows = 20_000
 
-// A cacheKey is where a unique look-up finds its row.
+// A cacheKey identifies a cached row by a unique index and the row's values in that index.
 type cacheKey struct {
 	along  any // the index, or the table if it is the primary key
 	values string
 }
 
-// lookUpKey returns the cache key of the values that a look-up gives, or of a row's columns.
+// lookUpKey returns the cache key for values of a query's index columns.
 func lookUpKey(q *driver.Query, values ...any) cacheKey {
 	b := make([]byte, 0, 64)
 	for _, v := range values {
@@ -101,6 +107,7 @@ func rowKey(q *driver.Query, row []any) cacheKey {
 	return lookUpKey(q, values...)
 }
 
+// get returns the entry of a key, from this cache or else from its parent. The entry is zero if neither has the row.
 func (r *RowCache) get(at cacheKey) cacheEntry {
 	r.mu.Lock()
 	entry := r.known[at]
@@ -111,7 +118,7 @@ func (r *RowCache) get(at cacheKey) cacheEntry {
 	return entry
 }
 
-// put stores a row, and keeps the trust in it. The caller holds r.mu.
+// put stores a row without changing the entry's trust. It empties a full cache first. The caller holds r.mu.
 func (r *RowCache) put(at cacheKey, row []any) {
 	if r.known == nil || len(r.known) > maxCachedRows {
 		r.known = map[cacheKey]cacheEntry{}
@@ -119,7 +126,7 @@ func (r *RowCache) put(at cacheKey, row []any) {
 	r.known[at] = cacheEntry{row: row, trust: r.known[at].trust}
 }
 
-// Keep remembers rows that were committed.
+// Keep adds rows to the cache. Pass the store's cache only rows that are committed.
 func (r *RowCache) Keep(all ...CachedRow) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -128,8 +135,9 @@ func (r *RowCache) Keep(all ...CachedRow) {
 	}
 }
 
-// noteFailedGuess says that an optimistic write has failed: another process may work on the same rows.
-func (r *RowCache) noteFailedGuess(same []cacheKey) {
+// distrust makes the next writes of these rows read first. Call it when an optimistic write has failed, because another
+// process may be changing the same rows.
+func (r *RowCache) distrust(same []cacheKey) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, at := range same {
@@ -140,8 +148,9 @@ func (r *RowCache) noteFailedGuess(same []cacheKey) {
 	}
 }
 
-// noteRead adjusts the trust in a row that a batch has read instead of guessing it. row has the compared columns.
-func (r *RowCache) noteRead(q *driver.Query, row []any) {
+// updateTrust compares the cache with a row that a batch has just read. A doubted row is trusted again if the cached
+// copy was current. row has only the columns that a guess compares.
+func (r *RowCache) updateTrust(q *driver.Query, row []any) {
 	at := rowKey(q, row)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -157,20 +166,20 @@ func (r *RowCache) noteRead(q *driver.Query, row []any) {
 	r.known[at] = entry
 }
 
-// Recalled is what a [RowCache] had for a look-up at some moment.
+// Recalled is the result of one look-up in a [RowCache]: the row that it held at that moment, if any.
 type Recalled struct {
 	cache *RowCache
 	at    cacheKey
-	row   []any // nil if it had nothing
+	row   []any // nil if the cache had no row
 }
 
-// Recall returns the row that a look-up has found last.
+// Recall looks a row up in the cache. It never reads the database.
 func Recall[R any](r *RowCache, q *table.Query[R], lookUp R) Recalled {
 	at := lookUpKey(&q.Query, table.LookUp(q, lookUp)...)
 	return Recalled{cache: r, at: at, row: r.get(at).row}
 }
 
-// Key returns the row's key, if the cache had a row.
+// Key returns the primary key of the recalled row, and false if the cache had no row.
 func (c Recalled) Key() (key int64, ok bool) {
 	if c.row == nil {
 		return 0, false
@@ -193,12 +202,14 @@ func (c Recalled) Refresh(row []any) Recalled {
 	return c
 }
 
-// RecallKey returns the key of the row that a look-up has found last.
+// RecallKey returns the primary key of a cached row, and false if the row is not cached. The key can be outdated, so
+// the transaction that uses it must check it.
 func RecallKey[R any](r *RowCache, q *table.Query[R], lookUp R) (key int64, ok bool) {
 	return Recall(r, q, lookUp).Key()
 }
 
-// RecallOwner returns an owner as the process has seen it last, or the zero row. Its queue entry means nothing.
+// RecallOwner returns an owner's cached row, or the zero row. Don't use its queue entry, which relays change without
+// updating the cache.
 func RecallOwner(r *RowCache, id string) (schema.OwnerRow, Recalled) {
 	cached := Recall(r, schema.LockOwner, schema.OwnerRow{ID: id})
 	if cached.row == nil {
@@ -208,7 +219,7 @@ func RecallOwner(r *RowCache, id string) (schema.OwnerRow, Recalled) {
 	return table.Typed(schema.OwnerTable, driver.Read{Query: &schema.LockOwner.Query, Found: found}).Row(0), cached
 }
 
-// RememberLaterOwners keeps those owners of a read that are further than the cached ones. The read must have found
+// RememberLaterOwners caches each owner of a read whose position is ahead of the cached one. The read must have found
 // whole rows, and need not have locked them.
 func RememberLaterOwners(r *RowCache, read *table.Read[schema.OwnerRow]) {
 	for i, owner := range read.Rows() {
@@ -218,15 +229,15 @@ func RememberLaterOwners(r *RowCache, read *table.Read[schema.OwnerRow]) {
 	}
 }
 
-// Remember keeps the rows that a query has found.
+// Remember caches all rows that a read has found. They must be whole rows.
 func Remember[R any](r *RowCache, read *table.Read[R]) {
 	for row := range slices.Chunk(read.Found.Values, len(read.Table.Columns)) {
 		r.Keep(CachedRow{read.Query, row})
 	}
 }
 
-// cachedQueries are those whose rows are cached after a write. They are compared by pointer. They return whole
-// rows, and each table has a primary key of one column.
+// cachedQueries are the queries whose rows a batch caches after its commit. They are compared by pointer. Each returns
+// whole rows of a table whose primary key has one column.
 var cachedQueries = []*driver.Query{
 	&schema.LockOwner.Query, &schema.LockSequence.Query, &schema.SequenceByName.Query, &schema.EventStoreByName.Query,
 	&schema.LockObserver.Query,
@@ -234,22 +245,27 @@ var cachedQueries = []*driver.Query{
 
 func isCached(q *driver.Query) bool { return slices.Contains(cachedQueries, q) }
 
-// A trackingTx collects the rows for the [RowCache] that a transaction reads, as its writes leave them.
+// A trackingTx wraps a batch's transaction to collect rows for the [RowCache]. It keeps what the [cachedQueries] find,
+// and applies the transaction's writes to these copies.
 type trackingTx struct {
 	driver.Tx
-	brief  bool // see [driver.Read]
+	brief  bool // reads wait only briefly for a lock: see [driver.Read]
 	cached []CachedRow
 	byKey  map[primaryKey]int // positions in cached
 
-	guessedFrom *RowCache // learns whether its rows were current; nil unless the batch reads instead of guessing
-	isLoose     bool      // see [comparedColumns]
+	// guessedFrom is the cache whose trust each read updates. It is nil unless an optimistic batcher reads instead of
+	// guessing.
+	guessedFrom *RowCache
+	isLoose     bool // see [comparedColumns]
 }
 
+// A primaryKey identifies a row of a table whose key has one column.
 type primaryKey struct {
 	table *driver.Table
 	key   any
 }
 
+// add collects a row, and replaces an earlier copy of it.
 func (t *trackingTx) add(q *driver.Query, row []any) {
 	key := primaryKey{q.Table, row[0]}
 	if i, ok := t.byKey[key]; ok {
@@ -271,7 +287,7 @@ func (t *trackingTx) Read(ctx context.Context, reads ...*driver.Read) error {
 		for i := 0; isCached(r.Query) && i < r.Found.Len(); i++ {
 			t.add(r.Query, r.Found.Row(i))
 			if t.guessedFrom != nil {
-				t.guessedFrom.noteRead(r.Query, r.Found.Row(i)[:comparedColumns(r.Query, t.isLoose)])
+				t.guessedFrom.updateTrust(r.Query, r.Found.Row(i)[:comparedColumns(r.Query, t.isLoose)])
 			}
 		}
 	}
@@ -290,6 +306,7 @@ func (t *trackingTx) Write(ctx context.Context, writes ...driver.Write) error {
 	return t.Tx.Write(ctx, writes...)
 }
 
+// written applies a write to the collected rows. An update of a row that was not collected is ignored.
 func (t *trackingTx) written(q *driver.Query, w driver.Write) {
 	for i := range w.Len() {
 		given := w.Row(i)

@@ -12,7 +12,8 @@ import (
 	"github.com/countersign/countersign/store/internal/contended"
 )
 
-// Run runs body in a transaction. unknown makes the error if its outcome is unknown.
+// Run runs body in a transaction outside any batch. If the commit's outcome is unknown, it returns the error that
+// unknown makes from the cause.
 func Run(ctx context.Context, db driver.Driver, body func(ctx context.Context, tx driver.Tx) error, unknown func(err error) error) error {
 	if err := db.Writable(ctx); err != nil {
 		return err
@@ -24,8 +25,9 @@ func Run(ctx context.Context, db driver.Driver, body func(ctx context.Context, t
 	return err
 }
 
-// RunContended is [Run] for a body that locks what other processes need, such as a job kind. A server that can do so ends the transaction
-// if this process is silent for a second. Each repetition gets twice the time, in case the process is only slow.
+// RunContended is [Run] for a body that locks what other processes need, such as a job kind. If the server can, it ends
+// the transaction when this process is silent for a second. Each repetition gets twice the time, in case the process is
+// only slow.
 func RunContended(ctx context.Context, db driver.Driver, body func(ctx context.Context, tx driver.Tx) error, unknown func(err error) error) error {
 	idleLimit := time.Second
 	return Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
@@ -37,7 +39,8 @@ func RunContended(ctx context.Context, db driver.Driver, body func(ctx context.C
 	}, unknown)
 }
 
-// CheckCall checks what every method needs. err is the result of the request's own check.
+// CheckCall returns the error with which a store's method must fail before it begins: err from the request's own
+// validation, or that of a closed store or a nil context.
 func CheckCall(ctx context.Context, closed bool, err error) error {
 	switch {
 	case err != nil:
@@ -50,7 +53,7 @@ func CheckCall(ctx context.Context, closed bool, err error) error {
 	return nil
 }
 
-// CheckIDs refuses the first id that is malformed.
+// CheckIDs returns an error for the first malformed id, or nil.
 func CheckIDs(ids []string) error {
 	for _, id := range ids {
 		if err := countersign.CheckIdentity("id", id); err != nil {
@@ -60,17 +63,20 @@ func CheckIDs(ids []string) error {
 	return nil
 }
 
-// DefinitionAttempts is how often a request is prepared while its event types or triggers keep changing.
+// DefinitionAttempts is how many times a request is validated and sent before it fails because its event types or job
+// kinds keep changing.
 const DefinitionAttempts = 10
 
-// A watchedDriver tells callers if a later release has changed the tables while this process runs, and this one can't use them any
-// more. Such a release renames the tables, so every statement on them fails, and nothing is written.
+// A watchedDriver wraps a driver to explain one failure: a later release has migrated the tables while this process
+// runs, and this release can't use them any more. Such a migration renames the tables, so every statement fails, and
+// nothing is written.
 type watchedDriver struct {
 	driver.Driver
 	newer func(context.Context) error
 }
 
-// WatchSchema returns a driver that asks newer for the cause when the tables are unusable. If newer is nil, it returns db.
+// WatchSchema wraps db so that an error about unusable tables is replaced by the error of newer, which checks for a
+// newer schema. If newer is nil, it returns db.
 func WatchSchema(db driver.Driver, newer func(context.Context) error) driver.Driver {
 	if newer == nil {
 		return db
@@ -78,6 +84,8 @@ func WatchSchema(db driver.Driver, newer func(context.Context) error) driver.Dri
 	return watchedDriver{db, newer}
 }
 
+// explain replaces a [*store.UnusableError] with the error about a newer schema, if the database has one. It returns
+// other errors unchanged.
 func (d watchedDriver) explain(ctx context.Context, err error) error {
 	if _, unusable := errors.AsType[*store.UnusableError](err); !unusable {
 		return err
@@ -100,8 +108,8 @@ func (d watchedDriver) Transact(ctx context.Context, body func(context.Context, 
 	return d.explain(ctx, d.Driver.Transact(ctx, body))
 }
 
-// UnaskedRow returns the error for a row that a read has found although no look-up had its name. A database does that if it compares
-// texts with a collation.
+// UnaskedRow returns the error for a row that a read has found although no look-up asked for its name. That happens if
+// the database compares texts with a collation.
 func UnaskedRow(read *driver.Read, name string) error {
 	return &store.UnusableError{Reason: fmt.Sprintf(
 		"the driver has found %.80q in table %s when it was asked for another name: names must be compared byte by byte, without a collation",
@@ -109,7 +117,7 @@ func UnaskedRow(read *driver.Read, name string) error {
 	)}
 }
 
-// Put sets a value in a map, which it makes if it is nil.
+// Put sets a key of a map, and first creates the map if it is nil.
 func Put[K comparable, V any](m *map[K]V, id K, v V) {
 	if *m == nil {
 		*m = map[K]V{}

@@ -14,22 +14,26 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// Signals wakes goroutines of this process that wait for a notice. A notice is a text that names what has changed.
+// Signals wakes the goroutines of this process that wait for a notice. A notice is a text that names what has changed,
+// such as the jobs of an event store. The zero value is ready to use, and it is safe for concurrent use.
+//
+// A poller waits in three steps, which [UntilFound] repeats: it listens, polls the database, and pauses until it is
+// woken or its time is up. A writer of this process wakes it with [Signals.Wake]. The notices of other processes arrive
+// through [Shared.Heard]. They can get lost, so a notice only shortens a pause.
 type Signals struct {
 	mu      sync.Mutex
 	waiting map[string]*signal
-	wakes   map[string]uint64 // of the notices that [Signals.CountWakes] was asked for
+	wakes   map[string]uint64 // counts the wakes of each notice that was passed to CountWakes
 }
 
 // A signal is shared by all goroutines that wait for the same notice.
 type signal struct {
-	woken     chan struct{} // closed by wake
+	woken     chan struct{} // closed by Wake
 	listeners int
 }
 
-// Listen returns a channel that the next wake closes. The caller must call leave when
-// it stops waiting. Call listen before you check for new events, so that no wake is
-// missed.
+// Listen returns a channel that is closed at the next wake of a notice. Call it before you poll, so that no wake is
+// missed, and call leave when you stop waiting.
 func (s *Signals) Listen(notice string) (woken <-chan struct{}, leave func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,7 +66,7 @@ func (s *Signals) CountWakes(notice string) uint64 {
 	return count
 }
 
-// Wake wakes those who wait for a notice.
+// Wake wakes all goroutines that listen for a notice.
 func (s *Signals) Wake(notice string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -75,7 +79,7 @@ func (s *Signals) Wake(notice string) {
 	}
 }
 
-// WakeAll wakes all who wait.
+// WakeAll wakes all listeners, whichever notice they wait for.
 func (s *Signals) WakeAll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -94,7 +98,7 @@ type Notices struct {
 	set map[string]bool
 }
 
-// Add adds a notice.
+// Add adds a notice to the set.
 func (n *Notices) Add(notice string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -113,22 +117,23 @@ func (n *Notices) Take() map[string]bool {
 	return set
 }
 
-// IdlePause is how often a worker without work looks for more, if nobody tells it that there is some. With
-// its looks at the schedules, it asks at most once a second.
+// IdlePause is how long an idle worker waits between two polls if no notice wakes it. Together with its polls of the
+// schedules, it then queries the database at most once a second.
 const IdlePause = 1100 * time.Millisecond
 
+// nothingNew is the text of the error for a wait whose context ends before anything was found.
 const nothingNew = "store: nothing new has come while the call was waiting"
 
-// UntilFound looks for work again and again, until there is some or the time is over. poll also returns how
-// long it takes until there is more.
+// UntilFound calls poll until it finds something or fails, or until wait has passed. Between two calls it pauses until
+// the notice comes. poll also returns the time until more work is due, which limits that pause.
 func UntilFound[T any](ctx context.Context, db driver.Driver, s *Shared, notice string, wait time.Duration, poll func() ([]T, time.Duration, error)) ([]T, error) {
 	deadline := time.Now().Add(wait)
-	looks := runner.Wait{Pending: nothingNew}
+	polls := runner.Wait{Pending: nothingNew}
 	for {
 		woken, leave := s.Signals.Listen(notice)
 		var found []T
 		var next time.Duration
-		err := looks.Look(ctx, func() (err error) {
+		err := polls.Look(ctx, func() (err error) {
 			found, next, err = poll()
 			return err
 		})
@@ -145,8 +150,9 @@ func UntilFound[T any](ctx context.Context, db driver.Driver, s *Shared, notice 
 	}
 }
 
-// InTurn lets the workers or relays of this process that can wait look one after another. Otherwise
-// many of them would look for the same work, and find each other's locks.
+// InTurn calls poll while it holds this process's lock for a name. Otherwise many workers or relays would poll for the
+// same work, and run into each other's row locks. It returns nothing if the lock stays taken for all of wait. A caller
+// that can't wait, or is in a user's transaction, polls without the lock.
 func InTurn[T any](ctx context.Context, s *Shared, name string, wait time.Duration, joined bool, poll func() ([]T, time.Duration, error)) ([]T, time.Duration, error) {
 	if wait > 0 && !joined {
 		unlock, err := s.Claims.Lock(ctx, name, wait)
@@ -160,19 +166,21 @@ func InTurn[T any](ctx context.Context, s *Shared, name string, wait time.Durati
 	return poll()
 }
 
-// Watch begins to listen for the notices of other processes. It returns how long a worker without work can wait for one.
+// Watch makes the driver listen for the notices of other processes. It returns how long an idle worker may wait before
+// it polls again.
 func (s *Shared) Watch(ctx context.Context, db driver.Driver) (time.Duration, error) {
 	every, err := db.Watch(ctx, s.Heard)
 	return max(every, IdlePause), err
 }
 
-// Pause waits until it is woken, or must look again.
-func (s *Shared) Pause(ctx context.Context, db driver.Driver, woken <-chan struct{}, most time.Duration) error {
+// Pause waits until woken is closed or the next poll is due, and at most for maxPause. It returns an error if ctx ends,
+// or if the driver can't be watched.
+func (s *Shared) Pause(ctx context.Context, db driver.Driver, woken <-chan struct{}, maxPause time.Duration) error {
 	pause, err := s.Watch(ctx, db)
 	if err != nil {
 		return runner.StillPending(ctx, nothingNew, runner.ExplainWaitInTx(err))
 	}
-	due, stopTimer := timer.Start(min(most, pause))
+	due, stopTimer := timer.Start(min(maxPause, pause))
 	defer stopTimer()
 	select {
 	case <-woken:
@@ -182,9 +190,10 @@ func (s *Shared) Pause(ctx context.Context, db driver.Driver, woken <-chan struc
 	return runner.StillPending(ctx, nothingNew, store.CheckContext(ctx))
 }
 
-// Heard wakes those who wait for what another process has written.
+// Heard wakes the listeners of a notice that has come from another process. An empty notice wakes all listeners, and a
+// [WorkNotice] may be delayed by its cooldown.
 func (s *Shared) Heard(notice string) {
-	if notice == "" { // some may have been missed
+	if notice == "" { // the driver may have missed notices
 		s.Signals.WakeAll()
 		return
 	}
@@ -195,22 +204,28 @@ func (s *Shared) Heard(notice string) {
 	s.Signals.Wake(notice)
 }
 
-// WorkNotice begins the notices that wake the workers of all processes, although only one of them can get the work. So the first one from
-// another process passes at once, and later ones only at the end of a cooldown. Its length is random, so that the processes of a fleet
-// look one after another, and some process looks soon. Notices from within the process always pass.
+// WorkNotice is the prefix of notices that wake the workers of all processes, although only one of them can get the
+// work.
+//
+// To save useless polls, such notices from other processes have a cooldown: the first wakes its listeners at once, and
+// later ones only when the cooldown ends. Its length is random, so the processes of a fleet poll one after another, and
+// one of them polls soon. Notices from within the process are never delayed.
 const WorkNotice = "queue\x1f"
 
+// minCooldown and maxCooldown bound the random length of a [WorkNotice]'s cooldown.
 const minCooldown, maxCooldown = 50 * time.Millisecond, 150 * time.Millisecond
 
-// cooldowns are those of each notice. They are safe for concurrent use, and the zero value has none.
+// cooldowns holds the running cooldown of each [WorkNotice]. It is safe for concurrent use, and the zero value has
+// none.
 type cooldowns struct {
 	mu       sync.Mutex
 	byNotice map[string]*cooldown
 }
 
+// A cooldown is one period in which a notice is held back. hasHeard says that the notice has come during it.
 type cooldown struct{ hasHeard bool }
 
-// hear wakes the listeners of a notice now, or at the end of its cooldown.
+// hear wakes the listeners of a notice and starts a cooldown. If one is running already, the wake waits for its end.
 func (all *cooldowns) hear(signals *Signals, notice string) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -228,7 +243,8 @@ func (all *cooldowns) hear(signals *Signals, notice string) {
 	})
 }
 
-// end ends a notice's cooldown if it is c, or if c is nil. It reports whether that has held a notice back.
+// end ends the running cooldown of a notice, and reports whether it has held a wake back. If c is not nil, it ends only
+// that cooldown.
 func (all *cooldowns) end(notice string, c *cooldown) (hasHeard bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -240,7 +256,8 @@ func (all *cooldowns) end(notice string, c *cooldown) (hasHeard bool) {
 	return current.hasHeard
 }
 
-// FoundWork ends the cooldown of a [WorkNotice]. So a worker that has no rivals starts each job at once.
+// FoundWork ends the cooldown of a [WorkNotice]. Call it when a poll has found work, so that a worker without rivals
+// starts each job at once.
 func (s *Shared) FoundWork(notice string) {
 	if s.cooldowns.end(notice, nil) {
 		s.Signals.Wake(notice)

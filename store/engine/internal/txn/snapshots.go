@@ -25,8 +25,8 @@ const (
 // A SnapshotWatch tells the poller of a queue whether an old snapshot is open. It asks the database only while rows pass through
 // the queue, or while there is such a snapshot. The zero value never finds one. It is safe for concurrent use.
 //
-// Relays use it, because their shortcut needs a driver that obeys Until, and can delay a message even while they are idle. Workers
-// time their reads instead: see shortcut.go in package claims.
+// Relays use it, because their shortcut needs a driver that obeys Until, and can delay a message even while they are
+// idle. The claims of workers time their reads instead.
 type SnapshotWatch struct {
 	Reporter SnapshotReporter // or nil
 

@@ -25,3 +25,8 @@ func TestDefinitionIsTheSameBesideAnOverride(t *testing.T) {
 		assert.Equal(t, row, overridden.WithoutOverrides())
 	}
 }
+
+// Claims compare definitions as text, so two releases with different texts would overwrite each other's.
+func TestUnusedOptionsAreNotStored(t *testing.T) {
+	assert.Equal(t, `{"LiveLeases":0}`, schema.EncodeDefinition(occurrence.Definition{}), "tag each new field with omitzero")
+}
