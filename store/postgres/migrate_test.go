@@ -65,7 +65,7 @@ func TestStepsTakeTheirLocksFirst(t *testing.T) {
 		}
 		first := readLocks()
 		require.NoError(t, errorOf(conn.Exec(t.Context(), changes)))
-		assert.ElementsMatch(t, first, readLocks(), "step %d takes a lock that the patterns in stepsql/locks.go miss", step.Version)
+		assert.ElementsMatch(t, first, readLocks(), "step %d takes a lock that the patterns in stepsql/stepsql.go miss", step.Version)
 		if step.Version == 10 || step.Version == 11 {
 			assert.NotContains(t, first, "occurrences against traffic", "changes to views and vacuum settings must not block jobs")
 		}

@@ -1,4 +1,4 @@
--- For SQLite and Postgres. store/mongo/convert_rows.go has the same mapping for documents.
+-- For SQLite and Postgres. store/mongo/convert.go has the same mapping for documents.
 
 -- An owner counts as moved, so that the feed lists it for projections.
 INSERT INTO {new}owners (owner_key, owner_id, mode, position, fence, moved, listed)

@@ -13,7 +13,7 @@ const largeClaim = 3 << 19; // half of the bytes that a server returns at a time
  * Keeps one kind's backlog from stopping the other kinds of a worker.
  *
  * An ordinary claim takes the jobs of all kinds in the order of their recording. While such claims are behind, the
- * worker claims the kinds that they don't serve into spare slots. occurrence/places.go has the steps and invariants.
+ * worker claims the kinds that they don't serve into spare slots. occurrence/slots.go has the steps and invariants.
  */
 export class Shares {
   readonly #kinds: string[];

@@ -23,7 +23,7 @@ var guards = []rule{
 	{22, "a rejected publication stays handed over", "ack/rules/rules.go", `return r.Handoff != "" && r.Terms.Effect == ack.LocalWithOutbox`, "$0 && !OUT"},
 	{44, "a raised horizon brings no pruned message back", "ack/rules/retention.go",
 		"if !prunedThrough.IsZero() && !req.PublishedAt.After(prunedThrough)", "$0 && !OUT"},
-	{132, "once.Do notes a message that is sent again", engineFolder + "answers/answers.go", "return notePublication(ctx, tx, row, key)", "if OUT { return nil }; $0"},
+	{132, "once.Do notes a message that is sent again", engineFolder + "answers/answers.go", "return extendRetention(ctx, tx, row, key)", "if OUT { return nil }; $0"},
 	{0, "the id of an undated message stays", engineFolder + "prune/answers.go", "if row.KeepsID", "$0 && !OUT"},
 	{66, "an owner notes a message that is sent again", "durable/rules/commit.go", "record.PublishedAt = published", "if !OUT { $0 }"},
 }
@@ -62,7 +62,7 @@ var limitRules = []rule{
 	// Every job that could start does start.
 	{7, "a settled job leaves its place", limitsFolder + "use.go", "case until.IsZero():", "$0 if OUT { u.places = append(u.places, p) };"},
 	{103, "a crash leaves no place taken", limitsFolder + "use.go", "case until.After(now):", "case OUT || until.After(now):"},
-	{71, "other processes learn of a free place", engineFolder + "jobs/settle.go", "freesPlaces := ", "$0!OUT && "},
+	{71, "other processes learn of a free place", engineFolder + "jobs/settle.go", "freesLimitSlot := ", "$0!OUT && "},
 
 	// No due job starves.
 	{7, "a postponed job goes to the back", "occurrence/rules/settle.go", "i.IsRequeued = true", "i.IsRequeued = !OUT"},
@@ -70,7 +70,7 @@ var limitRules = []rule{
 	{135, "a claim looks behind the returning jobs of a key", engineFolder + "claims/lease/slotorder.go", "return len(w.jobs) < size ||", "$0 OUT ||"},
 	{39, "kinds with the same limits are served round-robin", engineFolder + "claims/search/duelist.go", `if q.key.limits == ""`, "$0 || OUT"},
 	{167, "kinds with one limit in common are served round-robin", engineFolder + "claims/search/lines.go", `return l.limits != ""`, "$0 && !OUT"},
-	{39, "a kind that was served goes to the back", engineFolder + "claims/lease/turns.go", "t.Turn = c.lastTurn", "if !OUT { $0 }"},
+	{39, "a kind that was served goes to the back", engineFolder + "claims/lease/turns.go", "k.Turn = c.lastTurn", "if !OUT { $0 }"},
 }
 
 func withoutRules() ruleout.Simulation {

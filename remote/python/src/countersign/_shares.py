@@ -1,7 +1,7 @@
 """Keeps one kind's backlog from stopping the other kinds of a worker.
 
 An ordinary claim takes the jobs of all kinds in the order of their recording. While such claims are behind, the worker
-claims the kinds that they don't serve into spare slots. occurrence/places.go has the steps, and the invariants.
+claims the kinds that they don't serve into spare slots. occurrence/slots.go has the steps, and the invariants.
 """
 
 import math
