@@ -347,8 +347,7 @@ func flowWorkers(w *occurrence.Worker) []*occurrence.Worker {
 	if w == nil { // RunDue returns the error
 		return all
 	}
-	for _, other := range jobstep.WorkerOf(w).Siblings {
-		sibling := other.(*occurrence.Worker)
+	for _, sibling := range jobstep.WorkerOf(w).Siblings {
 		if carried := jobstep.WorkerOf(sibling); len(carried.Flows) > 0 || carried.Err != nil {
 			all = append(all, sibling)
 		}

@@ -239,7 +239,7 @@ func (f *Run) readAncestors() error {
 	}
 	var all []occurrence.Occurrence
 	for id, hasMore := f.live.job.ID, true; hasMore; {
-		job, err := f.queue().ReadOccurrence(f.live.ctx, jobRead(f.ref.Scope, id))
+		job, err := f.worker.Queue.ReadOccurrence(f.live.ctx, jobRead(f.ref.Scope, id))
 		if _, isUnknown := errors.AsType[*occurrence.UnknownOccurrenceError](err); isUnknown {
 			break
 		}

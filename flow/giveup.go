@@ -88,9 +88,8 @@ func (d untypedFlow) checkOnGiveUp(h cleanUpHandler) error {
 }
 
 // readInput returns the input of a flow whose clean-up had no room for a copy.
-func readInput(ctx context.Context, worker *jobstep.Worker, flow flowstore.Ref) ([]byte, error) {
-	db, _ := worker.Queue.(occurrence.Queue)
-	ended, err := db.ReadOccurrence(ctx, jobRead(flow.Scope, flow.Job()))
+func readInput(ctx context.Context, worker *workerHooks, flow flowstore.Ref) ([]byte, error) {
+	ended, err := worker.Queue.ReadOccurrence(ctx, jobRead(flow.Scope, flow.Job()))
 	_, isDeleted := errors.AsType[*occurrence.UnknownOccurrenceError](err)
 	if isDeleted || err == nil && len(ended.Payload) == 0 {
 		return nil, occurrence.Never(errors.New("the flow's input was too large to copy, and the flow has been pruned"))
@@ -112,7 +111,7 @@ func (d untypedFlow) decodeForCleanUp(text []byte) (any, error) {
 }
 
 // interceptCleanUp calls the user's handler, unless a test stands in for it.
-func interceptCleanUp(worker *jobstep.Worker, flow flowstore.Ref, job occurrence.Claimed, do func() error) error {
+func interceptCleanUp(worker *workerHooks, flow flowstore.Ref, job occurrence.Claimed, do func() error) error {
 	if worker.Intercept == nil {
 		return do()
 	}

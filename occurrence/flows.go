@@ -51,7 +51,7 @@ type CancelFlow struct {
 type flowHost struct{ t *task }
 
 // flowWorker keeps the embedded field of [Worker] unexported.
-type flowWorker = jobstep.WorkerCarrier
+type flowWorker = jobstep.WorkerCarrier[Queue, ClaimOccurrences, *Worker]
 
 func (h flowHost) BeginRun() bool { return !h.t.hasFlowBegun.Swap(true) }
 

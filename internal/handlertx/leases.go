@@ -16,5 +16,5 @@ type Leases interface {
 	End(err error)
 }
 
-// LeasesOf returns the leases of a transaction's port.
-func LeasesOf(port any) Leases { return port.(interface{ Leases() Leases }).Leases() }
+// Port is the part of a transaction's port that a backend's InTx uses.
+type Port interface{ Leases() Leases }

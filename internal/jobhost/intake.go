@@ -5,13 +5,8 @@ import "context"
 // An Intake is a worker's offer to take the jobs that its own process records. The store then inserts such a job with
 // the worker's lease. occurrence/intake.go has the steps. An Intake is safe for concurrent use.
 //
-// A job has the method Job() *occurrence.Claimed, whose package imports this one.
+// Its methods are those that claims use. A store gets the others by asserting a [Receiver].
 type Intake interface {
-	// Connect is called by a store for each claim. The intake calls open for the first one.
-	Connect(open func() IntakeStore)
-
-	// Reserve returns a slot for a job that is about to be recorded, or nil.
-	Reserve(id string) Reservation
 	// NoteBacklog says that a job for this worker is recorded without a lease, because no worker had a slot.
 	NoteBacklog()
 
@@ -24,20 +19,40 @@ type Intake interface {
 	NoteEmptyPoll(isIdle bool)
 }
 
+// A Receiver is an [Intake] with the methods that pass jobs. J is occurrence.Claimed, whose package imports this one.
+type Receiver[J any] interface {
+	Intake
+	// Connect registers the store's side. A store calls it for each claim, and the intake calls open for the first one.
+	Connect(open func() IntakeStore[J])
+	// Reserve returns a slot for a job that is about to be recorded, or nil.
+	Reserve(id string) Reservation[J]
+}
+
+// A LeasedJob is a job that was inserted with a worker's lease, and must pass [IntakeStore].Check before it starts.
+type LeasedJob[J any] struct {
+	Job      J
+	Queue    int64 // the key of the job's queue
+	Priority int
+
+	// IsSure reports that the job's row is known to be committed, so the first check need not read it. A later check
+	// does, because the job may have been cancelled while it waited.
+	IsSure bool
+}
+
 // A Reservation is the slot of one job. It is ended by exactly one call of Commit or Cancel.
-type Reservation interface {
+type Reservation[J any] interface {
 	// Seal says that the transaction is about to commit. It reports false if the worker stops.
 	Seal() bool
 	// Commit hands the job to the worker, after Seal and the commit.
-	Commit(job any)
+	Commit(job *LeasedJob[J])
 	// Cancel gives the slot back. isInDoubt says that the lease may have been committed all the same.
 	Cancel(isInDoubt bool)
 }
 
 // An IntakeStore is the store's side of an [Intake].
-type IntakeStore interface {
+type IntakeStore[J any] interface {
 	// Check returns a verdict for each job of Commit, on committed rows. It completes the jobs that may start.
-	Check(ctx context.Context, jobs []any) ([]Verdict, error)
+	Check(ctx context.Context, jobs []*LeasedJob[J]) ([]Verdict, error)
 	// WakeClaims makes the workers of this process look for jobs now.
 	WakeClaims()
 	// Close ends the offer.

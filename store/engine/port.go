@@ -55,6 +55,11 @@ var (
 // carrier keeps the embedded field unexported.
 type carrier = port.Carrier
 
+// Unwrapped can be embedded by a backend's store or transaction type T, whose methods hide or change nothing that those
+// of [Store] or [Tx] return. Workers and the operators' tools then take shortcuts past those methods. No guarantee
+// depends on it, and a type that embeds T does not inherit it.
+type Unwrapped[T any] = port.Unwrapped[T]
+
 // A storePort is the port of a [Store].
 type storePort struct {
 	operations
@@ -141,7 +146,7 @@ func (*txPort) IsTx() bool { return true }
 
 func (p *txPort) Savepoints() *savepoint.Stack { return p.savepoints }
 
-// Leases is for [handlertx.LeasesOf].
+// Leases implements [handlertx.Port].
 func (p *txPort) Leases() handlertx.Leases { return jobs.TxLeases{Queues: p.queues} }
 
 // LockMessages implements [messagelock.Port].

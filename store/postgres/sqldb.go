@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/internal/group"
 	"github.com/countersign/countersign/store/postgres/internal/connections"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -28,6 +29,7 @@ type SQLStore struct {
 
 // A SQLTx is a [Tx] on a transaction of database/sql. Its PGX is nil.
 type SQLTx struct {
+	sqlTxMark
 	*Tx
 	// SQL is the database's own transaction, for statements of yours. InTx ends it. If you
 	// call its Commit or Rollback, also deferred, nothing is written, and InTx returns [store.ErrTxDone].
@@ -35,6 +37,8 @@ type SQLTx struct {
 
 	savepointCarrier
 }
+
+type sqlTxMark = engine.Unwrapped[SQLTx]
 
 // Record records a job in this transaction, so that a worker runs it only if the transaction commits. trigger is the job kind,
 // and payload is encoded as JSON. Recording the same trigger and id again changes nothing, even after that job has ended. If

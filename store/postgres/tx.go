@@ -58,9 +58,12 @@ type Tx struct {
 	// idempotency rolls back if a Rollback is followed by a status of 400 or more.
 	PGX pgx.Tx
 
+	txMark
 	engine.Tx
 	*txState // nil in the zero Tx
 }
+
+type txMark = engine.Unwrapped[Tx]
 
 // A txState is the part of a [Tx] that changes. It is behind a pointer because [Tx.Record] copies the Tx: like the
 // method that it forwards to, it must stay in the method set of the value.

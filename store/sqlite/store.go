@@ -49,9 +49,12 @@ type Options struct {
 // It also has the methods of [store.Backend] and some more, which go doc does not show here.
 // The documentation of package [store] lists them under "Methods".
 type Store struct {
+	storeMark
 	engine.Store
 	inner *sqlitedb.Store
 }
+
+type storeMark = engine.Unwrapped[Store]
 
 var (
 	_ store.Backend    = (*Store)(nil)
@@ -156,9 +159,12 @@ type Tx struct {
 	// [Store.InTx] its Commit rolls back and fails ("constraint failed").
 	SQL *sql.Tx
 
+	txMark
 	engine.Tx
 	inner *sqlitedb.Tx
 }
+
+type txMark = engine.Unwrapped[Tx]
 
 var (
 	_ store.Backend = (*Tx)(nil)

@@ -16,9 +16,12 @@ import (
 // It also has the methods of [store.Backend] and some more, which go doc does not show here.
 // The documentation of package [store] lists them under "Methods".
 type Backend struct {
+	backendMark
 	engine.Store
 	handle *handle
 }
+
+type backendMark = engine.Unwrapped[Backend]
 
 var (
 	_ store.Backend    = (*Backend)(nil)
@@ -88,7 +91,12 @@ func (b *Backend) Atomically(ctx context.Context, body func(ctx context.Context,
 //
 // It also has the methods of [store.Backend] and some more, which go doc does not show here.
 // The documentation of package [store] lists them under "Methods".
-type Tx struct{ engine.Tx }
+type Tx struct {
+	txMark
+	engine.Tx
+}
+
+type txMark = engine.Unwrapped[Tx]
 
 var (
 	_ store.Backend = (*Tx)(nil)
@@ -115,5 +123,5 @@ func (b *Backend) InTx(ctx context.Context, body func(ctx context.Context, tx *T
 	if b == nil || b.handle == nil {
 		return store.ErrClosed
 	}
-	return engine.InTx(ctx, b.Store, func(ctx context.Context, tx engine.Tx) error { return body(ctx, &Tx{tx}) })
+	return engine.InTx(ctx, b.Store, func(ctx context.Context, tx engine.Tx) error { return body(ctx, &Tx{Tx: tx}) })
 }

@@ -60,7 +60,7 @@ func (all *intakes) change(edit func([]*intake) []*intake) {
 // [jobhost.IntakeStore].
 type intake struct {
 	claimer *Claimer
-	worker  jobhost.Intake
+	worker  jobhost.Receiver[occurrence.Claimed]
 	link    *jobhost.Link
 	claim   occurrence.ClaimOccurrences
 	// defined has the claim's definition of each kind, encoded as in the kind's row.
@@ -70,11 +70,11 @@ type intake struct {
 // connectIntake registers the claim's worker for jobs that are leased when they are recorded, unless it is registered
 // already. It returns nil if the worker accepts no such jobs, or the claim runs in a user's transaction.
 func (cl *Claimer) connectIntake(link *jobhost.Link, req occurrence.ClaimOccurrences) jobhost.Intake {
-	worker := link.Slots().Intake
+	worker, _ := link.Slots().Intake.(jobhost.Receiver[occurrence.Claimed])
 	if worker == nil || cl.handle.Joined {
 		return nil
 	}
-	worker.Connect(func() jobhost.IntakeStore {
+	worker.Connect(func() jobhost.IntakeStore[occurrence.Claimed] {
 		in := &intake{claimer: cl, worker: worker, link: link, claim: req, defined: map[string]string{}}
 		for kind, definition := range req.Definitions {
 			in.defined[kind] = schema.EncodeDefinition(definition)
@@ -103,7 +103,7 @@ func (in *intake) Close() {
 
 // A Slot is a worker's reservation for a job that is being recorded.
 type Slot struct {
-	jobhost.Reservation
+	jobhost.Reservation[occurrence.Claimed]
 	intake *intake
 }
 
@@ -170,21 +170,10 @@ func (s Slot) Fits(queue countersign.Scope, row schema.QueueTriggerRow) bool {
 }
 
 // A LeasedJob is a job that was inserted with a worker's lease, and must pass [intake.Check] before it starts.
-type LeasedJob struct {
-	occurrence.Claimed
-	Queue    int64
-	Priority int
+type LeasedJob = jobhost.LeasedJob[occurrence.Claimed]
 
-	// IsSure reports that the job's row is known to be committed, so the first check need not read it. A later check
-	// does, because the job may have been cancelled while it waited.
-	IsSure bool
-}
-
-// Job returns the job as its worker receives it.
-func (j *LeasedJob) Job() *occurrence.Claimed { return &j.Claimed }
-
-func (j *LeasedJob) kind() schema.QueueTriggerKey {
-	return schema.QueueTriggerKey{Queue: j.Queue, Trigger: j.Trigger}
+func kindOfLeased(j *LeasedJob) schema.QueueTriggerKey {
+	return schema.QueueTriggerKey{Queue: j.Queue, Trigger: j.Job.Trigger}
 }
 
 // The queries with which an intake checks a job's lease, and finds the first waiting job of its kind.
@@ -195,12 +184,12 @@ var (
 
 var errCheckPanicked = errors.New("engine: the check of leased jobs has panicked")
 
-// Check decides for each job that was leased when it was recorded whether it may start. Each job is a *[LeasedJob]. It
-// implements [jobhost.IntakeStore].
+// Check decides for each job that was leased when it was recorded whether it may start. It implements
+// [jobhost.IntakeStore].
 //
 // Call it after the jobs have committed. A limit or a pause that its read does not see was then stored later, and finds
 // these leases as it finds those of any claim.
-func (in *intake) Check(ctx context.Context, jobs []any) (verdicts []jobhost.Verdict, err error) {
+func (in *intake) Check(ctx context.Context, jobs []*LeasedJob) (verdicts []jobhost.Verdict, err error) {
 	defer in.claimer.panics.Catch() // a panic here is raised by the next claim
 	err = errCheckPanicked          //nolint:wastedassign // it is the result after a panic
 	verdicts, err = in.check(ctx, jobs)
@@ -209,7 +198,7 @@ func (in *intake) Check(ctx context.Context, jobs []any) (verdicts []jobhost.Ver
 
 // check reads the jobs' rows, their kinds and each kind's first waiting jobs in one round trip, and returns a verdict
 // for each job.
-func (in *intake) check(ctx context.Context, jobs []any) ([]jobhost.Verdict, error) {
+func (in *intake) check(ctx context.Context, jobs []*LeasedJob) ([]jobhost.Verdict, error) {
 	h := in.claimer.handle
 	storeID, err := h.ID.Use(ctx)
 	if err != nil {
@@ -221,18 +210,17 @@ func (in *intake) check(ctx context.Context, jobs []any) ([]jobhost.Verdict, err
 	heads := table.Find(firstWaiting)
 	heads.Limit = 1
 	kinds := map[schema.QueueTriggerKey]*kindState{}
-	for _, job := range jobs {
-		j := job.(*LeasedJob)
+	for _, j := range jobs {
 		if !j.IsSure {
-			leases.Add(schema.OccurrenceRowAt(j.Queue, j.Number))
+			leases.Add(schema.OccurrenceRowAt(j.Queue, j.Job.Number))
 		}
-		if kinds[j.kind()] != nil {
+		if kinds[kindOfLeased(j)] != nil {
 			continue
 		}
-		kinds[j.kind()] = &kindState{queue: j.Scope}
-		kind := schema.QueueTriggerRow{Queue: j.Queue, Trigger: j.Trigger}
+		kinds[kindOfLeased(j)] = &kindState{queue: j.Job.Scope}
+		kind := schema.QueueTriggerRow{Queue: j.Queue, Trigger: j.Job.Trigger}
 		rows.Add(kind)
-		limited.Add(schema.LimitedTriggerRow{EventStore: j.Scope.EventStore, Trigger: j.Trigger})
+		limited.Add(schema.LimitedTriggerRow{EventStore: j.Job.Scope.EventStore, Trigger: j.Job.Trigger})
 		for _, phase := range [...]schema.Phase{schema.Ready, schema.Delayed} {
 			start := kind.In(phase)
 			start.At = math.MinInt64
@@ -267,20 +255,19 @@ func (in *intake) check(ctx context.Context, jobs []any) ([]jobhost.Verdict, err
 		stored[jobqueue.JobKey{Queue: row.Queue, Number: row.Number}] = i
 	}
 	verdicts := make([]jobhost.Verdict, len(jobs))
-	for i, job := range jobs {
-		j := job.(*LeasedJob)
+	for i, j := range jobs {
 		isThere, isLeased := j.IsSure, j.IsSure
-		if at, exists := stored[jobqueue.JobKey{Queue: j.Queue, Number: j.Number}]; exists {
+		if at, exists := stored[jobqueue.JobKey{Queue: j.Queue, Number: j.Job.Number}]; exists {
 			row := leases.Row(at)
-			isThere, isLeased = j.isIn(&row), row.Phase == schema.Leased
+			isThere, isLeased = hasFirstLease(j, &row), row.Phase == schema.Leased
 		}
 		j.IsSure = false
-		j.GlobalID = jobstep.GlobalID(storeID, j.ID)
-		kind := kinds[j.kind()]
+		j.Job.GlobalID = jobstep.GlobalID(storeID, j.Job.ID)
+		kind := kinds[kindOfLeased(j)]
 		switch {
 		case !isThere:
 			verdicts[i] = jobhost.Gone
-		case !isLeased, !kind.isOpen, j.LeaseUntil.Sub(now) < in.claim.Lease/2:
+		case !isLeased, !kind.isOpen, j.Job.LeaseUntil.Sub(now) < in.claim.Lease/2:
 			verdicts[i] = jobhost.GiveBack
 		case kind.isAhead(j):
 			verdicts[i] = jobhost.Behind
@@ -291,10 +278,10 @@ func (in *intake) check(ctx context.Context, jobs []any) ([]jobhost.Verdict, err
 	return verdicts, nil
 }
 
-// isIn reports whether row is this job with its first lease, even if the job has been cancelled since.
-func (j *LeasedJob) isIn(row *schema.OccurrenceRow) bool {
-	isSame := row.Trigger == j.Trigger && row.IdempotencyID == j.IdempotencyID && row.Worker == j.Worker
-	return isSame && (row.Phase == schema.Leased && row.Epoch == j.Epoch || row.IsStopping() && row.Epoch == j.Epoch+1)
+// hasFirstLease reports whether row is this job with its first lease, even if the job has been cancelled since.
+func hasFirstLease(j *LeasedJob, row *schema.OccurrenceRow) bool {
+	isSame := row.Trigger == j.Job.Trigger && row.IdempotencyID == j.Job.IdempotencyID && row.Worker == j.Job.Worker
+	return isSame && (row.Phase == schema.Leased && row.Epoch == j.Job.Epoch || row.IsStopping() && row.Epoch == j.Job.Epoch+1)
 }
 
 // A kindState is what [intake.Check] has read about one kind: whether it is still free of limits, and which jobs wait.
@@ -308,7 +295,7 @@ type kindState struct {
 func (k *kindState) isAhead(job *LeasedJob) bool {
 	for _, first := range k.waiting {
 		isInOrder := first.Section() == schema.ReadySection && !first.IsInSlot()
-		if !isInOrder || first.Priority > job.Priority || first.Number < job.Number {
+		if !isInOrder || first.Priority > job.Priority || first.Number < job.Job.Number {
 			return true
 		}
 	}
