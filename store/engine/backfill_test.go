@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -145,7 +146,7 @@ func TestBackfillStepsOverFinishedJobs(t *testing.T) {
 	s.meter.rows = 0
 	require.NoError(t, engine.Initialise(t.Context(), s.Store))
 	assert.Less(t, s.meter.rows, 600)
-	violations, err := engine.Verify(t.Context(), s.Store, nil)
+	violations, err := storeadmin.Verify(t.Context(), s.Store, nil)
 	require.NoError(t, err)
 	assert.Empty(t, violations)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -122,9 +123,9 @@ func TestPagesSurviveAnExport(t *testing.T) {
 	s.grow(200)
 	s.grow(1)
 	var export bytes.Buffer
-	require.NoError(t, engine.Export(t.Context(), s.db, &export))
+	require.NoError(t, storeadmin.Export(t.Context(), s.db, &export))
 	s.db = memory.New().Store
-	require.NoError(t, engine.Import(t.Context(), s.db, &export))
+	require.NoError(t, storeadmin.Import(t.Context(), s.db, &export))
 	s.requireHealthy()
 	s.grow(1)
 	s.requireHealthy()
@@ -160,7 +161,7 @@ func TestNoProjectionHasTheNameOfStateCheckpoints(t *testing.T) {
 	s.grow(1)
 	require.NoError(t, s.db.SaveStateCheckpoint(t.Context(), durable.StateCheckpoint{Owner: "shelf", Position: 1}))
 	var export bytes.Buffer
-	require.NoError(t, engine.Export(t.Context(), s.db, &export))
+	require.NoError(t, storeadmin.Export(t.Context(), s.db, &export))
 	const name = "countersign:states"
 	require.Contains(t, export.String(), name)
 	assert.ErrorIs(t, projection.New(s.db, name, shelfFacts, projection.Options{}).CatchUp(t.Context()), countersign.ErrMalformed)

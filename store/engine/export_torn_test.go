@@ -11,7 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -40,18 +40,18 @@ func TestExportBesideAWriterIsTorn(t *testing.T) {
 	recordLargeJob(t, db, "mail")
 	// The job kinds are exported before the jobs, so the export gets this job without its kind.
 	export := disturbedExport{disturb: sync.OnceFunc(func() { recordLargeJob(t, db, "ship") })}
-	require.ErrorIs(t, engine.Export(t.Context(), db.Store, &export), countersign.ErrConflict)
+	require.ErrorIs(t, storeadmin.Export(t.Context(), db.Store, &export), countersign.ErrConflict)
 
 	target := memory.New()
 	lines := strings.Split(strings.TrimSpace(export.text.String()), "\n")
 	mark := len(lines) - 2
-	err := engine.Import(t.Context(), target.Store, strings.NewReader(export.text.String()))
+	err := storeadmin.Import(t.Context(), target.Store, strings.NewReader(export.text.String()))
 	require.ErrorIs(t, err, countersign.ErrMalformed)
 	assert.ErrorContains(t, err, fmt.Sprintf("line %d marks the export as torn", mark+1))
 	assert.ErrorContains(t, err, "delete that line, import the file, and run verify")
 
 	unmarked := strings.Join(slices.Delete(lines, mark, mark+1), "\n")
-	assert.NoError(t, engine.Import(t.Context(), target.Store, strings.NewReader(unmarked)))
+	assert.NoError(t, storeadmin.Import(t.Context(), target.Store, strings.NewReader(unmarked)))
 }
 
 func TestLeaseOfAnIdleObserverTearsNoExport(t *testing.T) {
@@ -65,5 +65,5 @@ func TestLeaseOfAnIdleObserverTearsNoExport(t *testing.T) {
 		require.NoError(t, err)
 	}
 	claim()
-	assert.NoError(t, engine.Export(t.Context(), db.Store, &disturbedExport{disturb: claim}))
+	assert.NoError(t, storeadmin.Export(t.Context(), db.Store, &disturbedExport{disturb: claim}))
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/flowshop"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -60,10 +61,10 @@ func TestJobsWithAndWithoutEmptyFieldsAreVerifiedAndExported(t *testing.T) {
 	check := func() {
 		assert.Empty(t, s.violations())
 		var file bytes.Buffer
-		require.NoError(t, engine.Export(t.Context(), s.db.Store, &file))
+		require.NoError(t, storeadmin.Export(t.Context(), s.db.Store, &file))
 		copied := memory.New()
 		defer copied.Close()
-		require.NoError(t, engine.Import(t.Context(), copied.Store, &file))
+		require.NoError(t, storeadmin.Import(t.Context(), copied.Store, &file))
 		assert.Equal(t, actsOfJobs(t, s.db), actsOfJobs(t, copied))
 		assert.Equal(t, want, (&flowshop.Shop{T: t, DB: copied, Scope: s.Scope}).Read(asleep))
 	}

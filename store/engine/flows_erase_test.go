@@ -22,6 +22,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -232,9 +233,9 @@ func TestLongFlowIsErasedAndPrunedInLimitedTransactions(t *testing.T) {
 	db := memory.New()
 	job := longFlow(t, db)
 	var export bytes.Buffer
-	require.NoError(t, engine.Export(ctx, db.Store, &export))
+	require.NoError(t, storeadmin.Export(ctx, db.Store, &export))
 	pruned := memory.New()
-	require.NoError(t, engine.Import(ctx, pruned.Store, &export))
+	require.NoError(t, storeadmin.Import(ctx, pruned.Store, &export))
 
 	count, err := pruned.PruneOccurrences(ctx, occurrence.PruneOccurrences{Scope: countersign.DefaultScope(), State: occurrence.Completed})
 	require.NoError(t, err)

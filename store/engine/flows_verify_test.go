@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -38,9 +39,9 @@ func newFlowShop(t *testing.T) flowShop {
 	return s
 }
 
-func (s flowShop) violations() []engine.Violation {
+func (s flowShop) violations() []storeadmin.Violation {
 	s.t.Helper()
-	found, err := engine.Verify(s.t.Context(), s.db.Store, nil)
+	found, err := storeadmin.Verify(s.t.Context(), s.db.Store, nil)
 	require.NoError(s.t, err)
 	return found
 }
@@ -172,7 +173,7 @@ func TestVerifyAcceptsFlowsThatChangeMeanwhile(t *testing.T) {
 				}
 				reads++
 			}}
-			found, err := engine.Verify(t.Context(), engine.New(busy, engine.Options{}), nil)
+			found, err := storeadmin.Verify(t.Context(), engine.New(busy, engine.Options{}), nil)
 			require.NoError(t, err)
 			require.Empty(t, found, "change %d before read %d", kind, at)
 		}

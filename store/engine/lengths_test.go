@@ -24,6 +24,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -101,10 +102,10 @@ func TestImportRefusesAValueThatIsTooLong(t *testing.T) {
 				continue
 			}
 			db := memory.New().Store
-			err := engine.Import(t.Context(), db, bytes.NewReader(exportWith(table, c, column.MaxBytes+1)))
+			err := storeadmin.Import(t.Context(), db, bytes.NewReader(exportWith(table, c, column.MaxBytes+1)))
 			field := fmt.Sprintf("column %s of table %s in line 1", column.Name, table.Name)
 			assert.Equal(t, &countersign.LimitError{Field: field, Unit: "bytes", Limit: int64(column.MaxBytes), Actual: int64(column.MaxBytes + 1)}, err)
-			assert.NoError(t, engine.Import(t.Context(), db, bytes.NewReader(exportWith(table, c, column.MaxBytes))), field)
+			assert.NoError(t, storeadmin.Import(t.Context(), db, bytes.NewReader(exportWith(table, c, column.MaxBytes))), field)
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -70,7 +71,7 @@ func TestVerifyFindsDamagedMessageIDs(t *testing.T) {
 		db := memory.New()
 		recordUndated(t, db, "1")
 		damage(t, db, "message_ids", nil, change)
-		found, err := engine.Verify(t.Context(), db.Store, nil)
+		found, err := storeadmin.Verify(t.Context(), db.Store, nil)
 		require.NoError(t, err)
 		require.Len(t, found, 1)
 		assert.Equal(t, rule, found[0].Rule)

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
@@ -10,27 +11,38 @@ import (
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/inspect"
-	"github.com/countersign/countersign/store/engine/internal/inspector"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/events"
+	"github.com/countersign/countersign/store/engine/internal/importguard"
 	"github.com/countersign/countersign/store/engine/internal/inspector/sizes"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/jobs/joberase"
 	"github.com/countersign/countersign/store/engine/internal/labels"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
+	"github.com/countersign/countersign/store/engine/internal/presence"
 	"github.com/countersign/countersign/store/engine/internal/prune"
 )
 
 // This file has the part of the port that operators use. [inspect.Port] documents the methods.
 
-func (o *operations) NewReader() inspect.Reader { return inspector.New(o.db, o.sealer) }
+func (o *operations) ReaderSource() (driver.Driver, inspect.ReceiptOpener) { return o.db, o.sealer }
+
+func (o *operations) ReadTime(ctx context.Context) (time.Time, error) { return o.db.Now(ctx) }
+
+func (o *operations) ListProcesses(
+	ctx context.Context, now time.Time, after string,
+) (page []inspect.Process, next string, err error) {
+	return presence.List(ctx, o.db, now, after)
+}
 
 // ListSent implements [inspect.Port].
 func (o *operations) ListSent(ctx context.Context) ([]inspect.Effect, error) {
-	return inspector.ListSent(ctx, o.db)
+	return outbox.ListSent(ctx, o.db)
 }
 
 func (o *operations) ErasePartition(ctx context.Context, key eventlog.ObserverKey, source string, act audit.Act) error {
-	return inspector.ErasePartition(ctx, o.db, key, source, act)
+	return events.ErasePartition(ctx, o.db, key, source, act)
 }
 
 func (o *operations) EraseOutboxMessage(ctx context.Context, owner, id string, act audit.Act) (found bool, err error) {
@@ -167,4 +179,14 @@ func (p *storePort) FindOldSnapshot(ctx context.Context) (*inspect.OldSnapshot, 
 		return nil, nil
 	}
 	return finder.FindOldSnapshot(ctx)
+}
+
+// The following methods implement the interface adminPort of package storeadmin, which documents them.
+
+func (p *storePort) ImportTarget() *importguard.Target         { return &p.store.base.target }
+func (p *storePort) IntegrityChecker() driver.IntegrityChecker { return p.store.base.checker }
+
+func (p *storePort) HasOptimists() bool {
+	optimists := p.store.base.handle.Optimists
+	return optimists != nil && optimists.HasOptimists()
 }

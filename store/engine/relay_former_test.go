@@ -20,6 +20,7 @@ import (
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 )
 
@@ -134,7 +135,7 @@ func (o formerOutbox) expectWork(db engine.Store) {
 	for _, e := range found {
 		assert.NotNil(o, e.Receipt, "old receipts have rows, and new ones don't")
 	}
-	violations, err := engine.Verify(o.Context(), db, nil)
+	violations, err := storeadmin.Verify(o.Context(), db, nil)
 	require.NoError(o, err)
 	assert.Empty(o, violations)
 	time.Sleep(2 * time.Hour)

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -106,7 +107,7 @@ func TestStoreThatHasLostItsIDRefusesToClaim(t *testing.T) {
 				err := claim(ctx, anotherProcess(db))
 				require.ErrorAs(t, err, new(*store.UnusableError))
 				assert.Regexp(t, "restore.*template", err)
-				violations, err := engine.Verify(ctx, db.Store, nil)
+				violations, err := storeadmin.Verify(ctx, db.Store, nil)
 				require.NoError(t, err)
 				assert.Len(t, violations, 1)
 				require.NoError(t, enqueue(ctx, anotherProcess(db)))

@@ -6,7 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/require"
 )
@@ -20,9 +20,9 @@ func TestCopyMadeBeforeTheFirstClaimHasTheSameGlobalIDs(t *testing.T) {
 	original := memory.New()
 	require.NoError(t, occurrence.RecordFollowUp(t.Context(), original, "send", "1", nil))
 	var export bytes.Buffer
-	require.NoError(t, engine.Export(t.Context(), original.Store, &export))
+	require.NoError(t, storeadmin.Export(t.Context(), original.Store, &export))
 	restored := memory.New()
 	require.Empty(t, claim(restored))
-	require.NoError(t, engine.Import(t.Context(), restored.Store, &export))
+	require.NoError(t, storeadmin.Import(t.Context(), restored.Store, &export))
 	require.Equal(t, claim(original)[0].GlobalID, claim(restored)[0].GlobalID)
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -85,7 +86,7 @@ func verifyBusy(t *testing.T, db *memory.Store, prunes bool) (rules []string) {
 			work()
 		}
 	}}
-	found, err := engine.Verify(t.Context(), engine.New(busy, engine.Options{}), nil)
+	found, err := storeadmin.Verify(t.Context(), engine.New(busy, engine.Options{}), nil)
 	require.NoError(t, err)
 	for _, v := range found {
 		t.Log(v)
@@ -137,7 +138,7 @@ func TestVerifyAcceptsEveryIndexOfUniqueValues(t *testing.T) {
 			if _, err = db.AppendEvents(ctx, eventlog.AppendEvents{Sequence: log, Events: []eventlog.Event{event}}); err != nil {
 				require.ErrorAs(t, err, new(*eventlog.ViolationsError))
 			}
-			found, err := engine.Verify(ctx, db.Store, nil)
+			found, err := storeadmin.Verify(ctx, db.Store, nil)
 			require.NoError(t, err)
 			require.Empty(t, found, "seed %d, step %d", seed, step)
 		}

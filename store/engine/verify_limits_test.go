@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -35,7 +36,7 @@ func TestVerifyFindsDamagedLimits(t *testing.T) {
 	tier.Slow(t)
 	db, _ := withLimit(t)
 	require.NoError(t, db.ConfigureLimitKey(t.Context(), occurrence.ConfigureLimitKey{Limit: "not stored yet", Key: "a", Concurrency: 2}))
-	found, err := engine.Verify(t.Context(), db.Store, nil)
+	found, err := storeadmin.Verify(t.Context(), db.Store, nil)
 	require.NoError(t, err)
 	require.Empty(t, found)
 
@@ -85,7 +86,7 @@ func TestVerifyFindsAPlaceOfALaterEpoch(t *testing.T) {
 
 func assertViolation(t *testing.T, db *memory.Store, rule string) {
 	t.Helper()
-	found, err := engine.Verify(t.Context(), db.Store, nil)
+	found, err := storeadmin.Verify(t.Context(), db.Store, nil)
 	require.NoError(t, err)
-	assert.True(t, slices.ContainsFunc(found, func(v engine.Violation) bool { return v.Rule == rule }), "%+v", found)
+	assert.True(t, slices.ContainsFunc(found, func(v storeadmin.Violation) bool { return v.Rule == rule }), "%+v", found)
 }

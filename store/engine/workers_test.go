@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -155,13 +156,13 @@ func TestVerifyFindsDamagedRowsOfWorkers(t *testing.T) {
 		a := attendances(1)[0]
 		require.NoError(t, s.workers().Attend(t.Context(), a))
 		damage(t, s.base, "store", values{"name": schema.WorkerProperty(a.Scope, a.Worker)}, values{"value": value})
-		found, err := engine.Verify(t.Context(), s.Store, nil)
+		found, err := storeadmin.Verify(t.Context(), s.Store, nil)
 		require.NoError(t, err)
 		require.Len(t, found, 1)
 		assert.Equal(t, "worker_record", found[0].Rule)
 
 		require.NoError(t, s.workers().Attend(t.Context(), a), "the next stream repairs it")
-		found, err = engine.Verify(t.Context(), s.Store, nil)
+		found, err = storeadmin.Verify(t.Context(), s.Store, nil)
 		require.NoError(t, err)
 		assert.Empty(t, found)
 	}

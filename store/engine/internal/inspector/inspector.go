@@ -14,7 +14,6 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/seal"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
@@ -35,7 +34,7 @@ func without[R any](q *table.Query[R], column string) *table.Query[R] {
 // An inspector implements [inspect.Reader].
 type inspector struct {
 	db     driver.Driver
-	sealer *seal.Sealer
+	sealer inspect.ReceiptOpener
 
 	keys     map[countersign.Scope]int64 // of all queues; nil until they are read
 	scopes   map[int64]countersign.Scope
@@ -47,7 +46,7 @@ type inspector struct {
 }
 
 // New returns a reader for one look at a store.
-func New(db driver.Driver, sealer *seal.Sealer) inspect.Reader {
+func New(db driver.Driver, sealer inspect.ReceiptOpener) inspect.Reader {
 	return &inspector{db: db, sealer: sealer}
 }
 

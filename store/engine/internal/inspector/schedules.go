@@ -9,7 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/inspector/recent"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -64,17 +64,8 @@ func (in *inspector) ticksInTrigger(ctx context.Context, t schema.QueueTriggerRo
 		places, err = in.placesInTrigger(ctx, t.Queue, t.Trigger, isTick)
 		return places, false, err
 	}
-	last, cut, err := lastInTrigger(ctx, in.db, t.Queue, t.Trigger)
+	last, cut, err := recent.Jobs(ctx, in.db, t.Queue, t.Trigger)
 	return slices.DeleteFunc(last, func(r schema.OccurrenceRow) bool { return !isTick(r) }), len(cut) > 0, err
-}
-
-// FindRecentTicks returns the keys of a schedule's ticks among the [inspect.RecentJobs] of its trigger.
-func FindRecentTicks(ctx context.Context, db driver.Reader, s schema.ScheduleRow) ([]schema.OccurrenceRow, error) {
-	last, _, err := lastInTrigger(ctx, db, s.Queue, s.Trigger)
-	return slices.DeleteFunc(last, func(r schema.OccurrenceRow) bool {
-		id, isTick := inspect.ScheduleOfTick(r.IdempotencyID)
-		return !isTick || id != s.ID
-	}), err
 }
 
 var lastIDsInPhase = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number",
@@ -95,7 +86,7 @@ func (in *inspector) RecentTicks(ctx context.Context, schedules []inspect.Schedu
 			continue
 		}
 		isAsked[s] = true
-		for _, phase := range phasesWithPayload {
+		for _, phase := range recent.PhasesWithPayload {
 			read.Add(startOfPhase(queue, s.Trigger, phase))
 		}
 	}

@@ -4,23 +4,20 @@ import (
 	"context"
 	"math"
 	"slices"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/inspect"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/labels"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// LinkColumns are those of an [inspect.LinkedJob].
-const LinkColumns = "queue_key number trigger_id phase at order_key idempotency_id ended_at cause unique_key limit_key"
-
 var (
-	jobLinksAfter = table.With(jobNamesAfter, table.Show(LinkColumns))
+	jobLinksAfter = table.With(jobNamesAfter, table.Show(labels.LinkColumns))
 
 	sequencesOfNamespace = table.NewQuery(schema.SequenceTable, "event_store namespace", "")
 )
@@ -34,7 +31,7 @@ func (in *inspector) ScanJobs(ctx context.Context, scopes []countersign.Scope, v
 	for _, queue := range queues {
 		err := table.EachPage(ctx, in.db, jobLinksAfter, schema.OccurrenceRowAt(queue, 0), func(page *table.Read[schema.OccurrenceRow]) error {
 			for row := range page.Each {
-				visit(LinkedJobOf(in.scopes[queue], row))
+				visit(labels.LinkedJobOf(in.scopes[queue], row))
 			}
 			return nil
 		})
@@ -43,19 +40,6 @@ func (in *inspector) ScanJobs(ctx context.Context, scopes []countersign.Scope, v
 		}
 	}
 	return nil
-}
-
-// LinkedJobOf needs the [LinkColumns] of a job.
-func LinkedJobOf(scope countersign.Scope, r schema.OccurrenceRow) inspect.LinkedJob {
-	job := inspect.LinkedJob{
-		Scope: scope, Number: r.Number, Trigger: r.Trigger, IdempotencyID: r.IdempotencyID,
-		UniqueKey: r.UniqueKey, OrderKey: r.OrderKey, LimitKey: r.LimitKey, Cause: r.Cause,
-		HasEnded: !slices.Contains(unfinishedPhases, r.Phase),
-	}
-	if r.Phase == schema.Leased || r.IsStopping() {
-		job.LeaseUntil = time.UnixMicro(r.At)
-	}
-	return job
 }
 
 // ScanSent implements [inspect.Reader].

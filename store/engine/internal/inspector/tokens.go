@@ -31,7 +31,7 @@ var (
 	expiringLast    = table.NewQuery(schema.EvidenceTable, "", "expires_at message_key", table.Reversed)
 
 	pendingIDs = table.With(pendingAfter, table.Show("owner_key phase accepted_at effect_id"))
-	effectIDs  = table.With(effectsAfter, table.Show("owner_key effect_id"))
+	effectIDs  = table.NewQuery(schema.OutboxTable, "", "owner_key effect_id", table.Show("owner_key effect_id"))
 	newestIDs  = table.With(effectIDs, table.Reversed) // the keys of owners follow the time of their creation
 )
 

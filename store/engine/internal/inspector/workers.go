@@ -6,18 +6,11 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
-	"github.com/countersign/countersign/store/engine/internal/presence"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
-
-// ListProcesses implements [inspect.Reader].
-func (in *inspector) ListProcesses(ctx context.Context, now time.Time, after string) (page []inspect.Process, next string, err error) {
-	return presence.List(ctx, in.db, now, after)
-}
 
 // ListLeaseHolders implements [inspect.Reader].
 func (in *inspector) ListLeaseHolders(ctx context.Context, scopes []countersign.Scope, now time.Time) ([]string, error) {

@@ -16,7 +16,7 @@ import (
 // often.
 const streamReportLife = 2 * registry.ConfirmInterval
 
-// List is [inspect.Reader.ListProcesses].
+// List implements [inspect.Port].ListProcesses.
 func List(ctx context.Context, db driver.Reader, now time.Time, after string) (page []inspect.Process, next string, err error) {
 	rows, next, err := jobqueue.ReadWorkers(ctx, db, schema.WorkersPrefix, after)
 	for _, row := range rows {

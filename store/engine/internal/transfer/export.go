@@ -19,6 +19,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/backfill"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
+	"github.com/countersign/countersign/store/engine/internal/importguard"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -48,7 +49,7 @@ func (w asciiWriter) Write(lines []byte) (int, error) {
 // Export writes all rows as JSON Lines, unless an import or an erasure is unfinished. If a second reading differs, the
 // export gets a [tornMark], and the error is a [tornError].
 func Export(ctx context.Context, db driver.Reader, w io.Writer) error {
-	if err := CheckImport(ctx, db); err != nil {
+	if err := importguard.CheckImport(ctx, db); err != nil {
 		return err
 	}
 	erasures, err := erasure.Unfinished(ctx, db)

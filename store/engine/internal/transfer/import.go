@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/backfill"
+	"github.com/countersign/countersign/store/engine/internal/importguard"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -27,7 +28,7 @@ const (
 )
 
 // Import reads an export into an empty store, or into one whose import is unfinished.
-func Import(ctx context.Context, s *Target, r io.Reader) error {
+func Import(ctx context.Context, s *importguard.Target, r io.Reader) error {
 	if err := precheck(ctx, s.DB, r); err != nil {
 		return err
 	}
@@ -54,7 +55,7 @@ func Import(ctx context.Context, s *Target, r io.Reader) error {
 
 // An importRun is one call of [Import].
 type importRun struct {
-	store *Target
+	store *importguard.Target
 	name  string               // the value of schema.ImportProperty while this run may write
 	id    []schema.PropertyRow // the store's id and its mark, if the export has them
 
@@ -80,7 +81,7 @@ func (r *importRun) begin(ctx context.Context) error {
 		}
 		return txn.WriteProperty(ctx, tx, schema.ImportProperty, earlier, r.name)
 	})
-	r.store.importChecks.reset()
+	r.store.ResetChecks()
 	if err != nil || earlier == "" {
 		return err
 	}

@@ -12,13 +12,13 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
+	"github.com/countersign/countersign/store/engine/internal/importguard"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
-	"github.com/countersign/countersign/store/engine/internal/transfer"
 )
 
-// A violation is a record that breaks a rule. Package engine converts it to its type of the same name.
+// A violation is a record that breaks a rule. Package storeadmin converts it to its type of the same name.
 type violation struct {
 	Rule   string
 	Record string
@@ -31,9 +31,9 @@ func Run(ctx context.Context, db driver.Driver, hasOptimists bool, progress func
 	if progress == nil {
 		v.progress = func(int64) {}
 	}
-	switch err := transfer.CheckImport(ctx, v.db); {
-	case errors.Is(err, transfer.ErrImportUnfinished): // any record can be missing, so other violations would say nothing
-		return []violation{{"import_unfinished", "store", transfer.ErrImportUnfinished.Reason}}, nil
+	switch err := importguard.CheckImport(ctx, v.db); {
+	case errors.Is(err, importguard.ErrImportUnfinished): // any record can be missing, so other violations would say nothing
+		return []violation{{"import_unfinished", "store", importguard.ErrImportUnfinished.Reason}}, nil
 	case err != nil:
 		return nil, err
 	}

@@ -1,4 +1,6 @@
-package transfer
+// Package importguard keeps requests away from a store while an import into it is unfinished. Every store has this
+// guard. The import itself is in package transfer, which only the operators' tools compile.
+package importguard
 
 import (
 	"context"
@@ -26,17 +28,18 @@ func CheckImport(ctx context.Context, r driver.Reader) error {
 // store checks before its first read and before its first transaction, and not again after a check has passed.
 type importChecks struct{ read, transaction atomic.Bool }
 
-func (c *importChecks) reset() {
-	c.read.Store(false)
-	c.transaction.Store(false)
-}
-
 // A Target is a store that can be imported into.
 type Target struct {
 	DB       driver.Driver // without a guard
 	ForgetID func()        // is called when an import has replaced the store's id
 
 	importChecks importChecks
+}
+
+// ResetChecks makes the next read and the next transaction check again. An import calls it when it begins.
+func (t *Target) ResetChecks() {
+	t.importChecks.read.Store(false)
+	t.importChecks.transaction.Store(false)
 }
 
 // Guard returns the store's driver, which refuses all requests while an import is unfinished.
