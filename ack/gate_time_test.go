@@ -11,7 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -66,7 +66,7 @@ func TestGateKeepsTheRecordOfAMessageWithoutATime(t *testing.T) {
 			deliver(messageWithoutTime("gains"), message("gains", ""))
 			assert.Equal(t, []string{"gains", "loses", "undated"}, pruneAfterAYear(t, db), effect)
 
-			violations, err := engine.Verify(t.Context(), db.Store, nil)
+			violations, err := storeadmin.Verify(t.Context(), db.Store, nil)
 			require.NoError(t, err)
 			assert.Empty(t, violations)
 

@@ -13,7 +13,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -132,7 +132,7 @@ func TestJobKeepsTheErrorTextOnlyOnRequest(t *testing.T) {
 				require.NoError(t, err)
 				assert.Equal(t, c.stores, strings.Contains(job.LastError, text), "%s, %+v: %s", name, c, job.LastError)
 				assert.NotContains(t, log.String(), text, name)
-				violations, err := engine.Verify(t.Context(), db.Store, nil)
+				violations, err := storeadmin.Verify(t.Context(), db.Store, nil)
 				require.NoError(t, err)
 				assert.Empty(t, violations, name)
 			})

@@ -24,6 +24,7 @@ import (
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -578,11 +579,11 @@ func TestMarksAreExportedVerifiedAndErased(t *testing.T) {
 		s.mark("erased", "moved")
 		require.NoError(s, s.do(ops.Erase, "erased"))
 		var export bytes.Buffer
-		require.NoError(s, engine.Export(s.Context(), s.db.Store, &export))
+		require.NoError(s, storeadmin.Export(s.Context(), s.db.Store, &export))
 		s.db = memory.New()
-		require.NoError(s, engine.Import(s.Context(), s.db.Store, &export))
+		require.NoError(s, storeadmin.Import(s.Context(), s.db.Store, &export))
 		assert.Equal(s, 3, s.rows())
-		problems, err := engine.Verify(s.Context(), s.db.Store, nil)
+		problems, err := storeadmin.Verify(s.Context(), s.db.Store, nil)
 		require.NoError(s, err)
 		assert.Empty(s, problems)
 		s.start(idleSource(), succeeds)()
@@ -595,7 +596,7 @@ func TestMarksAreExportedVerifiedAndErased(t *testing.T) {
 				*row["value"] = "{}"
 			}
 		})
-		problems, err = engine.Verify(s.Context(), s.db.Store, nil)
+		problems, err = storeadmin.Verify(s.Context(), s.db.Store, nil)
 		require.NoError(s, err)
 		require.Len(s, problems, 1)
 		assert.Equal(s, "replay_mark", problems[0].Rule)

@@ -11,7 +11,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -25,7 +25,7 @@ func (s *replayShop) outliveKeep() {
 	s.takeRuns()
 	time.Sleep(keepPeriod + time.Hour)
 	s.prune(retention.Policy{Answers: keepPeriod})
-	violations, err := engine.Verify(s.Context(), s.db.Store, nil)
+	violations, err := storeadmin.Verify(s.Context(), s.db.Store, nil)
 	require.NoError(s, err)
 	assert.Empty(s, violations)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -97,8 +98,8 @@ func TestForeverLeavesAStoreEmptyForAnImport(t *testing.T) {
 		shown, _ := retentionOf(t, to)
 		require.Equal(t, "for_ever for_ever", shown)
 		var export bytes.Buffer
-		require.NoError(t, engine.Export(t.Context(), from.Store, &export))
-		require.NoError(t, engine.Import(t.Context(), to.Store, &export))
+		require.NoError(t, storeadmin.Export(t.Context(), from.Store, &export))
+		require.NoError(t, storeadmin.Import(t.Context(), to.Store, &export))
 	})
 }
 

@@ -15,7 +15,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -206,13 +206,13 @@ func TestCachedStateIsNotSaved(t *testing.T) {
 	warm := durable.NewHost(a, summing, a.options(durable.CheckpointOptions{Every: 10}))
 	see(a, warm)
 	var backup bytes.Buffer
-	require.NoError(t, engine.Export(t.Context(), a.db.Store, &backup))
+	require.NoError(t, storeadmin.Export(t.Context(), a.db.Store, &backup))
 	a.append(1, 100)
 	a.append(1, 1)
 	see(a, warm)
 
 	a.use(memory.New())
-	require.NoError(t, engine.Import(t.Context(), a.db.Store, &backup))
+	require.NoError(t, storeadmin.Import(t.Context(), a.db.Store, &backup))
 	assert.EqualValues(t, 25, a.checkpointPosition(), "the export has the checkpoint")
 	a.append(12, 1)
 	sum, _ := see(a, warm)

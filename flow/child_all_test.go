@@ -15,7 +15,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/stretchr/testify/require"
 )
 
@@ -78,7 +78,7 @@ func (w *world) render(f *flow.Run, key string) (string, error) {
 
 func (w *world) requireSound() {
 	w.t.Helper()
-	found, err := engine.Verify(w.t.Context(), w.db.Store, nil)
+	found, err := storeadmin.Verify(w.t.Context(), w.db.Store, nil)
 	require.NoError(w.t, err)
 	require.Empty(w.t, found)
 }

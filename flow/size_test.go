@@ -19,7 +19,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/stretchr/testify/require"
 )
 
@@ -260,7 +260,7 @@ func TestParentGetsNoResultsBeyondTheLimitOfAWait(t *testing.T) {
 		stored += len(r.Response)
 	}
 	require.Less(t, stored, flowstore.MaxChildBytes+occurrence.MaxPayloadBytes)
-	violations, err := engine.Verify(t.Context(), w.db.Store, nil)
+	violations, err := storeadmin.Verify(t.Context(), w.db.Store, nil)
 	require.NoError(t, err)
 	require.Empty(t, violations)
 

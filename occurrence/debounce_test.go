@@ -9,7 +9,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -27,14 +27,14 @@ func TestLongestWaitSurvivesExportAndImport(t *testing.T) {
 		clock.now = clock.now.Add(50 * time.Second)
 	}
 	var exported bytes.Buffer
-	require.NoError(t, engine.Export(t.Context(), from.Store, &exported))
-	require.NoError(t, engine.Import(t.Context(), to.Store, &exported))
+	require.NoError(t, storeadmin.Export(t.Context(), from.Store, &exported))
+	require.NoError(t, storeadmin.Import(t.Context(), to.Store, &exported))
 
 	last := debounced
 	last.ID = "last"
 	recordReminder(t, to, 2, last)
 	assert.Equal(t, start.Add(debounced.MaxDelay), readReminder(t, to, "last").DueAt)
-	violations, err := engine.Verify(t.Context(), to.Store, nil)
+	violations, err := storeadmin.Verify(t.Context(), to.Store, nil)
 	require.NoError(t, err)
 	assert.Empty(t, violations)
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
@@ -104,7 +104,7 @@ func TestInUndoesOnlyItsHandler(t *testing.T) {
 			assert.Equal(t, isFinal, once.AckSafe(errs[name]), name)
 		}
 		assert.ErrorAs(t, errs["error"], new(*once.HandlerError))
-		violations, err := engine.Verify(t.Context(), c.store, nil)
+		violations, err := storeadmin.Verify(t.Context(), c.store, nil)
 		require.NoError(t, err)
 		assert.Empty(t, violations)
 

@@ -21,6 +21,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine/storereader"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -53,7 +54,7 @@ func failFirstMessage(t *testing.T, db *memory.Store, parks bool) countersign.Su
 
 func outboxDetail(t *testing.T, db *memory.Store, kind string) inspect.EffectDetail {
 	t.Helper()
-	b, err := port.Of(db).(inspect.Port).NewReader().Backlog(t.Context(), inspect.ReadBacklog{Effects: true})
+	b, err := storereader.New(port.Of(db).(inspect.Port)).Backlog(t.Context(), inspect.ReadBacklog{Effects: true})
 	require.NoError(t, err)
 	for _, found := range b.Effects {
 		if found.Kind == kind {

@@ -20,6 +20,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -138,7 +139,7 @@ func (d *tenantDesk) configureKey(eventStore, key string) {
 func (d *tenantDesk) hasKey(eventStore, key string) bool {
 	d.Helper()
 	var export strings.Builder
-	require.NoError(d, engine.Export(d.Context(), d.engine, &export))
+	require.NoError(d, storeadmin.Export(d.Context(), d.engine, &export))
 	for line := range strings.Lines(export.String()) {
 		if strings.Contains(line, `"limit_keys"`) && strings.Contains(line, `"`+eventStore+`"`) && strings.Contains(line, `"`+key+`"`) {
 			return true
@@ -156,7 +157,7 @@ func (d *tenantDesk) eraseTenant(tenant countersign.Namespace) ops.TenantErasure
 
 func (d *tenantDesk) requireSound() {
 	d.Helper()
-	violations, err := engine.Verify(d.Context(), d.engine, nil)
+	violations, err := storeadmin.Verify(d.Context(), d.engine, nil)
 	require.NoError(d, err)
 	require.Empty(d, violations)
 }

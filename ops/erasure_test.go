@@ -28,6 +28,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -210,7 +211,7 @@ func countCopies(text, data string) int {
 func (d *privacyDesk) copiesOf(data string) int {
 	d.Helper()
 	var export strings.Builder
-	require.NoError(d, engine.Export(d.Context(), d.engine, &export))
+	require.NoError(d, storeadmin.Export(d.Context(), d.engine, &export))
 	return countCopies(export.String(), data)
 }
 

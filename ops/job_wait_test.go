@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine/storereader"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -46,7 +47,7 @@ func (s *flowShop) detail(trigger string) inspect.TriggerDetail { return s.detai
 // details returns those of all triggers, by their names.
 func (s *flowShop) details() map[string]inspect.TriggerDetail {
 	req := inspect.ReadBacklog{Triggers: true, Scopes: []countersign.Scope{countersign.DefaultScope()}}
-	b, err := port.Of(s.db).(inspect.Port).NewReader().Backlog(s.t.Context(), req)
+	b, err := storereader.New(port.Of(s.db).(inspect.Port)).Backlog(s.t.Context(), req)
 	assert.NoError(s.t, err) // handlers call it too
 	details := map[string]inspect.TriggerDetail{}
 	for _, queue := range b.Queues {

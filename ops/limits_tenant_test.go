@@ -9,7 +9,7 @@ import (
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -93,13 +93,13 @@ func TestTenantsOwnLimitSurvivesExportAndImport(t *testing.T) {
 	s.deploy(flow.Options{Concurrency: 4})
 	s.configure(occurrence.ConfigureTrigger{LiveLeases: 4, NoRateLimit: true})
 	var export bytes.Buffer
-	require.NoError(t, engine.Export(t.Context(), s.db.Store, &export))
+	require.NoError(t, storeadmin.Export(t.Context(), s.db.Store, &export))
 
 	s = newSeller(t)
-	require.NoError(t, engine.Import(t.Context(), s.db.Store, &export))
+	require.NoError(t, storeadmin.Import(t.Context(), s.db.Store, &export))
 	s.deploy(flow.Options{Concurrency: 8, RateLimit: perHour(90)})
 	s.expect(ops.Limits{Concurrency: 4}, ops.FromConfigure, ops.FromConfigure)
-	violations, err := engine.Verify(t.Context(), s.db.Store, nil)
+	violations, err := storeadmin.Verify(t.Context(), s.db.Store, nil)
 	require.NoError(t, err)
 	assert.Empty(t, violations)
 }

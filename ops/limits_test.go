@@ -17,7 +17,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -185,19 +185,19 @@ func TestConfigureInAnOperatorsNameReplacesOnlyTheOverrideThatItNames(t *testing
 func TestOverrideSurvivesExportAndImport(t *testing.T) {
 	m := newMailer(t)
 	m.mustChange(ops.LimitsChange{Concurrency: 2})
-	violations, err := engine.Verify(t.Context(), m.db.Store, nil)
+	violations, err := storeadmin.Verify(t.Context(), m.db.Store, nil)
 	require.NoError(t, err)
 	assert.Empty(t, violations, "before the first claim")
 	m.claim(occurrence.Definition{LiveLeases: 20})
 	var export bytes.Buffer
-	require.NoError(t, engine.Export(t.Context(), m.db.Store, &export))
+	require.NoError(t, storeadmin.Export(t.Context(), m.db.Store, &export))
 
 	m.Database = countersigntest.Memory(t)
 	m.db = m.Open()
-	require.NoError(t, engine.Import(t.Context(), m.db.Store, &export))
+	require.NoError(t, storeadmin.Import(t.Context(), m.db.Store, &export))
 	m.Advance(time.Hour)
 	assert.Equal(t, 2, m.claim(occurrence.Definition{LiveLeases: 50}))
-	violations, err = engine.Verify(t.Context(), m.db.Store, nil)
+	violations, err = storeadmin.Verify(t.Context(), m.db.Store, nil)
 	require.NoError(t, err)
 	assert.Empty(t, violations)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -83,7 +84,7 @@ func TestNoRowOutlivesAnErasureByBecomingAJob(t *testing.T) {
 				}
 
 				var export bytes.Buffer
-				require.NoError(t, engine.Export(t.Context(), db, &export))
+				require.NoError(t, storeadmin.Export(t.Context(), db, &export))
 				require.NotContains(t, export.String(), "123456789", at)
 				require.NotContains(t, export.String(), base64.StdEncoding.EncodeToString([]byte(secret)), at)
 				if interrupted.left >= 0 {

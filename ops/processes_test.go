@@ -26,6 +26,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -314,18 +315,18 @@ func TestProcessesAreSoundAndAreNotCopied(t *testing.T) {
 	withFleet(t, func(f fleet) {
 		f.work(f.open("old"), countersign.Scope{}, "mail")
 		require.Len(f, f.list().Processes, 1)
-		violations, err := engine.Verify(f.Context(), f.db.Store, nil)
+		violations, err := storeadmin.Verify(f.Context(), f.db.Store, nil)
 		require.NoError(f, err)
 		assert.Empty(f, violations)
 		var export bytes.Buffer
-		require.NoError(f, engine.Export(f.Context(), f.db.Store, &export))
+		require.NoError(f, storeadmin.Export(f.Context(), f.db.Store, &export))
 
 		medium := memory.NewMedium()
 		target := fleet{T: f.T, medium: medium, db: memory.Open(medium)}
 		idle := relay.PublisherFunc(func(context.Context, relay.Publication) error { return nil })
 		target.start(relay.New(target.open("new"), idle, relay.Options{}).Run)
 		require.Len(f, target.list().Processes, 1)
-		require.NoError(f, engine.Import(f.Context(), target.db.Store, &export))
+		require.NoError(f, storeadmin.Import(f.Context(), target.db.Store, &export))
 		list := target.list().Processes
 		require.Len(f, list, 1)
 		assert.Equal(f, "new", list[0].Name)

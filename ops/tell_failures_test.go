@@ -21,6 +21,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 )
 
@@ -162,7 +163,7 @@ func isStored(t *testing.T, db *memory.Store, text string) bool {
 	inner, isEngine := port.Of(db).Engine().(engine.Store)
 	require.True(t, isEngine)
 	var all strings.Builder
-	require.NoError(t, engine.Export(t.Context(), inner, &all))
+	require.NoError(t, storeadmin.Export(t.Context(), inner, &all))
 	export := all.String()
 	for _, encoded := range base64Value.FindAllString(export, -1) {
 		decoded, _ := base64.StdEncoding.DecodeString(encoded) // other words give nonsense

@@ -14,7 +14,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/relay"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -45,7 +45,7 @@ func runFor(t *testing.T, r *relay.Relay, d time.Duration) {
 
 func verified(t *testing.T, db *memory.Store) {
 	t.Helper()
-	found, err := engine.Verify(t.Context(), db.Store, nil)
+	found, err := storeadmin.Verify(t.Context(), db.Store, nil)
 	require.NoError(t, err)
 	assert.Empty(t, found)
 }

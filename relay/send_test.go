@@ -20,7 +20,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -245,7 +245,7 @@ func TestOwnersOfManyMessagesArePruned(t *testing.T) {
 		_, err := retention.PruneAll(t.Context(), db, retention.Policy{Effects: time.Minute}, nil)
 		require.NoError(t, err)
 		var export strings.Builder
-		require.NoError(t, engine.Export(t.Context(), db.Store, &export))
+		require.NoError(t, storeadmin.Export(t.Context(), db.Store, &export))
 		assert.Equal(t, 1, strings.Count(export.String(), `"owner_id"`))
 	})
 }

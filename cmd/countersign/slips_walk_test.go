@@ -22,7 +22,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/command"
 	"github.com/countersign/countersign/retention"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -322,7 +322,7 @@ func newTroubledShop(t *testing.T) *incident.Shop {
 
 func (w *walk) export(db *memory.Store) string {
 	var text strings.Builder
-	require.NoError(w, engine.Export(w.Context(), db.Store, &text))
+	require.NoError(w, storeadmin.Export(w.Context(), db.Store, &text))
 	return text.String()
 }
 
@@ -333,7 +333,7 @@ func (w *walk) medium(name string) *memory.Medium {
 		if export, exists := w.exports[name]; exists {
 			db := memory.OpenWith(w.databases[name], &w.options)
 			defer db.Close()
-			require.NoError(w, engine.Import(w.Context(), db.Store, strings.NewReader(export)))
+			require.NoError(w, storeadmin.Import(w.Context(), db.Store, strings.NewReader(export)))
 		}
 	}
 	return w.databases[name]

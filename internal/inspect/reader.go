@@ -13,14 +13,15 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/driver"
 )
 
 // A Reader has all reads of operators. It serves one look at a store, in one goroutine: it remembers the queues. Jobs
 // come without payloads and receipts, unless a method says otherwise.
 //
-// There are two. The engine's reads don't grow with the queues, and the rows that it reads don't grow with the finished
-// records. The plain reader of package ops serves adapters through their public methods. It leaves out the details
-// that those don't tell, and refuses the lists and searches that they can't answer.
+// There are two. The engine's comes from storereader.New. Its reads don't grow with the queues, and the rows that it
+// reads don't grow with the finished records. The plain reader of package ops serves adapters through their public
+// methods. It leaves out the details that those don't tell, and refuses the lists and searches that they can't answer.
 type Reader interface {
 	// The store as a whole.
 
@@ -36,10 +37,6 @@ type Reader interface {
 	// ReadUsage returns known with the features added that have a record. It makes one request, which reads at most two
 	// rows of each table, and none for the features that are known.
 	ReadUsage(ctx context.Context, known Usage) (Usage, error)
-
-	// ListProcesses returns a page of the processes and of the remote workers that have a stream, in no particular
-	// order. now is the store's time. after is "" for the first page, and next for the last one.
-	ListProcesses(ctx context.Context, now time.Time, after string) (page []Process, next string, err error)
 
 	// ListLeaseHolders returns the sorted names of the workers whose leases have not ended. It looks at all leases of
 	// the queues.
@@ -250,8 +247,16 @@ type Port interface {
 	Labels
 	KindPauses
 
-	// NewReader returns a reader for one look at the store.
-	NewReader() Reader
+	// ReaderSource returns what storereader.New makes the engine's [Reader] of. The port does not make the reader
+	// itself, because every program would then compile it.
+	ReaderSource() (driver.Driver, ReceiptOpener)
+
+	// ReadTime returns the store's time.
+	ReadTime(ctx context.Context) (time.Time, error)
+
+	// ListProcesses returns a page of the processes and of the remote workers that have a stream, in no particular
+	// order. now is the store's time. after is "" for the first page, and next for the last one.
+	ListProcesses(ctx context.Context, now time.Time, after string) (page []Process, next string, err error)
 
 	// ListSent returns all stored effects with their payloads, in no particular order: those of relay.Send and those
 	// of owners. Their status says nothing about attempts and receipts. It reads the whole outbox, so it is for tests.
@@ -275,6 +280,11 @@ type Port interface {
 	LowerPruneMarks(ctx context.Context, req LowerPruneMarks) ([]PruneMark, error)
 }
 
+// A ReceiptOpener decrypts the responses of receipts that were read.
+type ReceiptOpener interface {
+	OpenReceipts(ctx context.Context, all []receipt.Receipt) error
+}
+
 // Of returns the port of db. If db is not built on the engine, the error is a [*port.HiddenError].
 func Of(db any) (Port, error) { return port.Require[Port](db) }
 
@@ -285,5 +295,5 @@ func ReadTime(ctx context.Context, db any) (time.Time, error) {
 	if !ok {
 		return time.Now(), nil
 	}
-	return p.NewReader().Now(ctx)
+	return p.ReadTime(ctx)
 }

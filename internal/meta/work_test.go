@@ -26,6 +26,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -114,11 +115,11 @@ func (w *world) engine() engine.Store {
 }
 
 func (w *world) export() string {
-	violations, err := engine.Verify(w.Context(), w.engine(), nil)
+	violations, err := storeadmin.Verify(w.Context(), w.engine(), nil)
 	require.NoError(w, err)
 	require.Empty(w, violations)
 	var all strings.Builder
-	require.NoError(w, engine.Export(w.Context(), w.engine(), &all))
+	require.NoError(w, storeadmin.Export(w.Context(), w.engine(), &all))
 	return all.String()
 }
 
@@ -219,7 +220,7 @@ func TestMetaGoesWithThePayload(t *testing.T) {
 		}
 
 		copied := newWorld(w.T, countersigntest.Memory(w.T))
-		require.NoError(w, engine.Import(w.Context(), copied.engine(), strings.NewReader(w.export())))
+		require.NoError(w, storeadmin.Import(w.Context(), copied.engine(), strings.NewReader(w.export())))
 		job, err := mail.Ref("own").Read(w.Context(), copied.db)
 		require.NoError(w, err)
 		assert.Equal(w, "of-ann", job.Meta.Get("request"))

@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/internal/wording"
+	"github.com/countersign/countersign/store/engine/storereader"
 )
 
 // eraseOptions are the flags that only erase has, and those with which the console gets further rights.
@@ -523,7 +524,7 @@ func (c *call) eventStoresWith(ctx context.Context, namespace string) ([]string,
 	if !isEngine {
 		return nil, nil
 	}
-	stores, err := p.NewReader().ListEventStoresWith(ctx, namespace)
+	stores, err := storereader.New(p).ListEventStoresWith(ctx, namespace)
 	if err != nil {
 		return nil, err
 	}

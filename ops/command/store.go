@@ -18,7 +18,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 )
 
@@ -28,7 +28,7 @@ func verify(ctx context.Context, c *call) (found bool, err error) {
 		return false, err
 	}
 	p := c.progress()
-	violations, err := engine.Verify(ctx, s, func(records int64) { p.print("%d records", records) })
+	violations, err := storeadmin.Verify(ctx, s, func(records int64) { p.print("%d records", records) })
 	if err != nil {
 		return false, err
 	}
@@ -51,7 +51,7 @@ func export(ctx context.Context, c *call) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	return false, engine.Export(ctx, s, &meter{Writer: c.out, progress: c.progress()})
+	return false, storeadmin.Export(ctx, s, &meter{Writer: c.out, progress: c.progress()})
 }
 
 // prunedRecords is [retention.Pruned] in JSON.
@@ -171,7 +171,7 @@ func importAll(ctx context.Context, c *call) (_ bool, err error) {
 		in = metered
 	}
 	if c.dryRun {
-		if err := engine.Import(ctx, memory.New().Store, in); err != nil {
+		if err := storeadmin.Import(ctx, memory.New().Store, in); err != nil {
 			return false, err
 		}
 		return false, c.printResult("the export is complete; nothing was imported", result{Result: "imported", DryRun: true})
@@ -185,7 +185,7 @@ func importAll(ctx context.Context, c *call) (_ bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if err := engine.Import(ctx, target, in); err != nil || !c.json {
+	if err := storeadmin.Import(ctx, target, in); err != nil || !c.json {
 		return false, err
 	}
 	return false, c.printJSON(result{Result: "imported"})
@@ -196,7 +196,7 @@ func isRegular(file *os.File) bool {
 	return err == nil && info.Mode().IsRegular()
 }
 
-// An exportFile lets [engine.Import] read a file twice.
+// An exportFile lets [storeadmin.Import] read a file twice.
 type exportFile struct {
 	*meter
 	file *os.File

@@ -13,7 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/ops/console"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -104,7 +104,7 @@ func TestEveryLinkLeadsToASafePage(t *testing.T) {
 func exportOf(t *testing.T, shop *incident.Shop) string {
 	t.Helper()
 	var export strings.Builder
-	require.NoError(t, engine.Export(t.Context(), shop.DB.Store, &export))
+	require.NoError(t, storeadmin.Export(t.Context(), shop.DB.Store, &export))
 	return export.String()
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/store/engine/storereader"
 )
 
 // An hourCard is the data of the template "last-hour": how the jobs and flows of the page's job kinds have ended.
@@ -401,7 +402,7 @@ func (h *lastHour) read(ctx context.Context, triggers []inspect.QueueTrigger) (e
 		return err
 	}
 	req := inspect.CountOutcomes{Triggers: triggers, Since: h.since, Until: h.until, StreakLength: streakLength}
-	h.OutcomeReport, err = h.port.NewReader().CountOutcomes(ctx, req)
+	h.OutcomeReport, err = storereader.New(h.port).CountOutcomes(ctx, req)
 	return err
 }
 

@@ -17,7 +17,7 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -188,7 +188,7 @@ func TestClusterReportsOnlyWhatSurvivesFailover(t *testing.T) {
 		clusters.Await(t, "a delivery", func() bool { return deliver(ctx, id) == nil })
 		assert.Equal(t, 1, countDocuments(t, own, bson.M{"message": id}), id)
 	}
-	violations, err := engine.Verify(ctx, s.Store, nil)
+	violations, err := storeadmin.Verify(ctx, s.Store, nil)
 	require.NoError(t, err)
 	assert.Empty(t, violations)
 }

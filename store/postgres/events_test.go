@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/require"
@@ -56,7 +56,7 @@ func TestJobsArePrunedDuringADrop(t *testing.T) {
 		return err
 	}))
 	require.NoError(t, <-pruned)
-	violations, err := engine.Verify(t.Context(), db.Store, nil)
+	violations, err := storeadmin.Verify(t.Context(), db.Store, nil)
 	require.NoError(t, err)
 	require.Empty(t, violations)
 }

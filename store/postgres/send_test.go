@@ -15,7 +15,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
@@ -170,7 +170,7 @@ func TestTriedSendGetsTheVerdictOfARead(t *testing.T) {
 		assert.Equal(t, 1, runs, key)
 		assert.Equal(t, tt.want, s.messagesOf(t, key), key)
 	}
-	problems, err := engine.Verify(t.Context(), s.Store.Store, nil)
+	problems, err := storeadmin.Verify(t.Context(), s.Store.Store, nil)
 	require.NoError(t, err)
 	assert.Empty(t, problems)
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -93,7 +93,7 @@ func TestStepsForAFullDisk(t *testing.T) {
 			t.Logf("%d answers, a log of %d MiB, %d MiB freed", answers, log.Size()>>20, freed>>20)
 
 			require.NoError(t, answer())
-			violations, err := engine.Verify(t.Context(), service.Store, nil)
+			violations, err := storeadmin.Verify(t.Context(), service.Store, nil)
 			require.NoError(t, err)
 			assert.Empty(t, violations)
 		})

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine/storereader"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -100,7 +101,7 @@ func backlogCountsMessages(o *outage) {
 	o.fail(o.claim())
 	o.send("stock", "c", 1)
 
-	b, err := port.Of(o.db).(inspect.Port).NewReader().Backlog(o.Context(), inspect.ReadBacklog{Effects: true})
+	b, err := storereader.New(port.Of(o.db).(inspect.Port)).Backlog(o.Context(), inspect.ReadBacklog{Effects: true})
 	require.NoError(o, err)
 	require.Len(o, b.Effects, 2)
 	mail, stock := b.Effects[0].Detail, b.Effects[1].Detail

@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/stretchr/testify/require"
 )
 
@@ -97,12 +98,12 @@ func growEvents(t testing.TB, db *meteredDB, first, end int) int {
 // tasks are what must not need more memory on a larger store. Runners end after some work.
 var tasks = map[string]func(t testing.TB, s engine.Store, work int){
 	"verify": func(t testing.TB, s engine.Store, _ int) {
-		violations, err := engine.Verify(t.Context(), s, nil)
+		violations, err := storeadmin.Verify(t.Context(), s, nil)
 		require.NoError(t, err)
 		require.Empty(t, violations)
 	},
 	"export": func(t testing.TB, s engine.Store, _ int) {
-		require.NoError(t, engine.Export(t.Context(), s, io.Discard))
+		require.NoError(t, storeadmin.Export(t.Context(), s, io.Discard))
 	},
 	"worker": func(t testing.TB, s engine.Store, work int) {
 		ctx, did := endAfter(t, work)

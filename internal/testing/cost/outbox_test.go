@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/engine/storereader"
 )
 
 func TestOutboxCountsReadNoPublishedMessages(t *testing.T) {
@@ -47,7 +48,7 @@ func TestOutboxCountsReadNoPublishedMessages(t *testing.T) {
 			}
 		}
 		look := func() {
-			b, err := port.Of(db.newProcess()).(inspect.Port).NewReader().Backlog(ctx, inspect.ReadBacklog{Effects: true})
+			b, err := storereader.New(port.Of(db.newProcess()).(inspect.Port)).Backlog(ctx, inspect.ReadBacklog{Effects: true})
 			require.NoError(t, err)
 			require.Len(t, b.Effects, 1)
 			assert.Equal(t, batch, b.Effects[0].Detail.Pending)

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storereader"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -29,7 +30,7 @@ func failFirst(t *testing.T, s engine.Store, r occurrence.Record, backoff time.D
 func detailOf(t *testing.T, s engine.Store, trigger string) inspect.TriggerDetail {
 	t.Helper()
 	req := inspect.ReadBacklog{Triggers: true, Scopes: []countersign.Scope{shop.Scope()}}
-	b, err := port.Of(s).(inspect.Port).NewReader().Backlog(t.Context(), req)
+	b, err := storereader.New(port.Of(s).(inspect.Port)).Backlog(t.Context(), req)
 	require.NoError(t, err)
 	for _, found := range b.Queues[0].Triggers {
 		if found.Trigger == trigger {

@@ -38,6 +38,18 @@ func TestEngineImportsLittle(t *testing.T) {
 	assert.False(t, slices.Contains(packages, "text/template"), "a backend imports text/template")
 }
 
+// The operators' reader, export, import and verification are much code, which a worker never calls.
+func TestBackendsImportNoOperatorsCode(t *testing.T) {
+	const internal = libraryPath + "store/engine/internal/"
+	backends := goList(t, "-deps", libraryPath+"store/memory", libraryPath+"store/sqlite",
+		libraryPath+"store/postgres", libraryPath+"store/mongo")
+	tools := goList(t, "-deps", libraryPath+"ops/command")
+	for _, name := range []string{"inspector", "inspector/outcomes", "verify", "transfer"} {
+		assert.True(t, slices.Contains(tools, internal+name), "the search does not find %s in the CLI", name)
+		assert.False(t, slices.Contains(backends, internal+name), "a backend imports %s", name)
+	}
+}
+
 // A package compiles the methods of each generic type that it can reach from what it uses: see store/engine/internal/table.
 func TestUsersCompileNoGenericsOfTheEngine(t *testing.T) {
 	tier.Slow(t)

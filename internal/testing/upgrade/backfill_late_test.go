@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -114,7 +115,7 @@ func TestClaimDoesNotWaitForAllRecordsOfGates(t *testing.T) {
 		require.NoError(t, err)
 	}
 	claimNothing(t, db)
-	violations, err := engine.Verify(t.Context(), db, nil)
+	violations, err := storeadmin.Verify(t.Context(), db, nil)
 	require.NoError(t, err)
 	assert.NotContains(t, fmt.Sprint(violations), "occurrence_hidden")
 	assert.False(t, s.isBackfilled())

@@ -27,6 +27,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/assert"
@@ -293,13 +294,13 @@ func testBackfill(t *testing.T, db engine.Store, reopen func(), empty func() eng
 	ctx := t.Context()
 	s := newAgedStore(t, db)
 	s.age()
-	violations, err := engine.Verify(ctx, db, nil)
+	violations, err := storeadmin.Verify(ctx, db, nil)
 	require.NoError(t, err)
-	assert.True(t, slices.ContainsFunc(violations, func(v engine.Violation) bool { return v.Rule == "occurrence_hidden" }))
+	assert.True(t, slices.ContainsFunc(violations, func(v storeadmin.Violation) bool { return v.Rule == "occurrence_hidden" }))
 	assert.Equal(t, 1, strings.Count(fmt.Sprint(violations), "no earlier job has that key"), "only the first blocked job is stranded")
 
 	imported := empty()
-	require.NoError(t, engine.Import(ctx, imported, bytes.NewReader(exportOf(t, db))))
+	require.NoError(t, storeadmin.Import(ctx, imported, bytes.NewReader(exportOf(t, db))))
 	s.requireSound(imported, "an import")
 	reopen()
 	s.requireSound(db, "a migration")

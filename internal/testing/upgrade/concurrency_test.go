@@ -11,7 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -70,7 +70,7 @@ func deploy(t *testing.T, db *memory.Store, queue countersign.Scope, concurrency
 
 func importedLimits(t *testing.T, export []byte) *memory.Store {
 	db := memory.New()
-	require.NoError(t, engine.Import(t.Context(), db.Store, bytes.NewReader(export)))
+	require.NoError(t, storeadmin.Import(t.Context(), db.Store, bytes.NewReader(export)))
 	return db
 }
 

@@ -31,6 +31,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/release/stored"
 	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
@@ -249,7 +250,7 @@ func fillOnShards(t *testing.T, clock *manualClock) processes.Place {
 
 func exportOf(t *testing.T, s engine.Store) []byte {
 	var export bytes.Buffer
-	require.NoError(t, engine.Export(t.Context(), s, &export))
+	require.NoError(t, storeadmin.Export(t.Context(), s, &export))
 	return export.Bytes()
 }
 
@@ -289,7 +290,7 @@ func importInto(t *testing.T, kind string, export []byte) processes.Place {
 	at := newPlace(t, kind)
 	db, err := at.Open(t.Context())
 	require.NoError(t, err)
-	require.NoError(t, engine.Import(t.Context(), processes.EngineOf(db), bytes.NewReader(export)))
+	require.NoError(t, storeadmin.Import(t.Context(), processes.EngineOf(db), bytes.NewReader(export)))
 	require.NoError(t, db.Close())
 	return at
 }

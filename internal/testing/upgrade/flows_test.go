@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/require"
 )
@@ -69,7 +70,7 @@ func TestFlowsGoOnAfterAnImport(t *testing.T) {
 			use(t, newPlace(t, kinds[0]), clock, func(db processes.Database) {
 				shop.DB = db
 				shop.Begin()
-				require.NoError(t, engine.Import(t.Context(), between.Store, bytes.NewReader(exportOf(t, processes.EngineOf(db)))))
+				require.NoError(t, storeadmin.Import(t.Context(), between.Store, bytes.NewReader(exportOf(t, processes.EngineOf(db)))))
 			})
 			use(t, importInto(t, kinds[1], exportOf(t, between.Store)), clock, func(db processes.Database) {
 				checkRecords(t, db)

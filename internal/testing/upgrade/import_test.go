@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -97,14 +98,14 @@ func compareWithImports(t *testing.T, at processes.Place, export []byte, clock *
 	}
 	t.Run("memory", func(t *testing.T) {
 		db := memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: clock})
-		require.NoError(t, engine.Import(t.Context(), db.Store, bytes.NewReader(export)))
+		require.NoError(t, storeadmin.Import(t.Context(), db.Store, bytes.NewReader(export)))
 		compare(t, db, db.Store)
 	})
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
 			into := newPlace(t, kind)
 			use(t, into, clock, func(db processes.Database) {
-				require.NoError(t, engine.Import(t.Context(), processes.EngineOf(db), bytes.NewReader(export)))
+				require.NoError(t, storeadmin.Import(t.Context(), processes.EngineOf(db), bytes.NewReader(export)))
 			})
 			use(t, into, clock, func(db processes.Database) { compare(t, db, processes.EngineOf(db)) })
 		})

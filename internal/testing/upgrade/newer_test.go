@@ -20,6 +20,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
@@ -47,7 +48,7 @@ func TestRunningProcessLearnsThatTheSchemaIsTooNew(t *testing.T) {
 		require.True(t, w.write("a", "first"))
 		export := func() string {
 			var b bytes.Buffer
-			require.NoError(t, engine.Export(t.Context(), processes.EngineOf(db), &b))
+			require.NoError(t, storeadmin.Export(t.Context(), processes.EngineOf(db), &b))
 			return b.String()
 		}
 		before := export()

@@ -28,7 +28,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -538,7 +538,7 @@ func repeatUndatedMessage(t *testing.T, db processes.Database) {
 // checkRecords looks at every record.
 func checkRecords(t *testing.T, db processes.Database) {
 	t.Helper()
-	found, err := engine.Verify(t.Context(), processes.EngineOf(db), nil)
+	found, err := storeadmin.Verify(t.Context(), processes.EngineOf(db), nil)
 	require.NoError(t, err)
 	assert.Empty(t, found)
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -185,7 +186,7 @@ func (s *steppedStore) reopen(beforeTransaction func() error) *memory.Store {
 }
 
 func (s *steppedStore) verify(db engine.Store) string {
-	violations, err := engine.Verify(s.Context(), db, nil)
+	violations, err := storeadmin.Verify(s.Context(), db, nil)
 	require.NoError(s, err)
 	return fmt.Sprint(violations)
 }
@@ -223,11 +224,11 @@ func TestOnlyUnfinishedJobsWithStepsAreStopped(t *testing.T) {
 			assert.Equal(t, 4, strings.Count(s.verify(s.Store), "is no flow and can run again"))
 
 			imported := memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: s.clock})
-			require.NoError(t, engine.Import(ctx, imported.Store, bytes.NewReader(exportOf(t, s.Store))))
+			require.NoError(t, storeadmin.Import(ctx, imported.Store, bytes.NewReader(exportOf(t, s.Store))))
 			migrated := s.reopen(goAhead)
 			require.NoError(t, engine.Initialise(ctx, migrated.Store))
 			again := memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: s.clock})
-			require.NoError(t, engine.Import(ctx, again.Store, bytes.NewReader(exportOf(t, migrated.Store))))
+			require.NoError(t, storeadmin.Import(ctx, again.Store, bytes.NewReader(exportOf(t, migrated.Store))))
 			assert.Equal(t, string(exportOf(t, imported.Store)), string(exportOf(t, again.Store)), "a second stop changes nothing")
 
 			for _, db := range []*memory.Store{imported, migrated, again} {

@@ -199,10 +199,6 @@ func (p plainReader) ReadErasable(ctx context.Context, places []occurrence.ReadO
 // The public methods of an adapter can't answer the reads below. The first ones only add details or further matches,
 // so they return nothing, and the console shows the rest.
 
-func (plainReader) ListProcesses(context.Context, time.Time, string) ([]inspect.Process, string, error) {
-	return nil, "", nil
-}
-
 func (plainReader) ListLeaseHolders(context.Context, []countersign.Scope, time.Time) ([]string, error) {
 	return nil, nil
 }

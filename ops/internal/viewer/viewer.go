@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine/storereader"
 )
 
 // A Console is the db that the console passes to the functions of package ops. They take the Backend out before they
@@ -59,6 +60,6 @@ func findUnlistedQueues(ctx context.Context, db store.Backend) ([]countersign.Sc
 	for _, scope := range listed {
 		isListed[scope] = true
 	}
-	all, err := engine.NewReader().ListQueues(ctx)
+	all, err := storereader.New(engine).ListQueues(ctx)
 	return slices.DeleteFunc(all, func(s countersign.Scope) bool { return isListed[s] }), err
 }

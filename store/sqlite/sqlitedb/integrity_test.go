@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/sqlite/sqlitedb"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -34,13 +34,13 @@ func TestVerifyFindsADamagedIndex(t *testing.T) {
 			require.NoError(t, err)
 			return content
 		}
-		verify := func(content []byte) []engine.Violation {
+		verify := func(content []byte) []storeadmin.Violation {
 			backup := filepath.Join(t.TempDir(), "backup.db")
 			require.NoError(t, os.WriteFile(backup, content, 0o600))
 			s, err := sqlitedb.Open(t.Context(), backup+"?mode=ro", nil)
 			require.NoError(t, err)
 			defer s.Close()
-			found, err := engine.Verify(t.Context(), s.Store, nil)
+			found, err := storeadmin.Verify(t.Context(), s.Store, nil)
 			require.NoError(t, err)
 			return found
 		}

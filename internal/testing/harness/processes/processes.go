@@ -25,6 +25,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
@@ -116,7 +117,7 @@ func AtPlace(t *testing.T, kind string, f func(t *testing.T, at Place)) {
 // verify checks every record, when the processes are gone.
 func verify(t *testing.T, db Database) {
 	t.Helper()
-	found, err := engine.Verify(context.Background(), EngineOf(db), nil)
+	found, err := storeadmin.Verify(context.Background(), EngineOf(db), nil)
 	require.NoError(t, err)
 	assert.Empty(t, found)
 }

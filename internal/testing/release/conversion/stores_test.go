@@ -18,7 +18,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/release/conversion/testdata/scenario"
 	"github.com/countersign/countersign/internal/testing/release/stored"
 	"github.com/countersign/countersign/internal/testing/serverenv"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 	mongodriver "go.mongodb.org/mongo-driver/v2/mongo"
@@ -114,7 +114,7 @@ func openWhole(t *testing.T, at processes.Place, written string) scenario.Databa
 
 func requireVerified(t *testing.T, db scenario.Database) {
 	t.Helper()
-	require.Empty(t, scenario.Must(engine.Verify(t.Context(), processes.EngineOf(db), nil)))
+	require.Empty(t, scenario.Must(storeadmin.Verify(t.Context(), processes.EngineOf(db), nil)))
 }
 
 func decode(t *testing.T, text []byte) (value any) {

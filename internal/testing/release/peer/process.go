@@ -44,15 +44,36 @@ func Build(t testing.TB, commit release.Commit) Program {
 // BuildInto is Build for a program that stays in a folder, so that several tests can use it.
 func BuildInto(t testing.TB, commit release.Commit, folder string) Program {
 	t.Helper()
-	dir := filepath.Join(release.Checkout(t, commit), "internal", "testing", "peer")
+	source := release.Checkout(t, commit)
+	dir := filepath.Join(source, "internal", "testing", "peer")
 	require.NoError(t, os.CopyFS(dir, sources))
 	require.NoError(t, os.Remove(filepath.Join(dir, "process.go"))) // only this version starts processes
+	addVerify(t, source)
 	program := filepath.Join(folder, commit.Short())
 	cmd := exec.CommandContext(t.Context(), "go", "build", release.NoInlining, "-ldflags=-s", "-o", program, "./testdata") //nolint:gosec // a temporary file
 	cmd.Dir = dir
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	return Program(program)
+}
+
+// verifySource is package storeadmin for the releases up to 0.14, which have Verify in package engine.
+const verifySource = `package storeadmin
+
+import "github.com/countersign/countersign/store/engine"
+
+var Verify = engine.Verify
+`
+
+// addVerify gives the source of a release the function storeadmin.Verify, unless it has that package.
+func addVerify(t testing.TB, source string) {
+	dir := filepath.Join(source, "store", "engine", "storeadmin")
+	err := os.Mkdir(dir, 0o700)
+	if errors.Is(err, os.ErrExist) {
+		return
+	}
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "verify.go"), []byte(verifySource), 0o600))
 }
 
 // A Database says what a process opens.

@@ -22,6 +22,7 @@ import (
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
@@ -306,7 +307,7 @@ func (w Worker) engine() (s engine.Store) {
 }
 
 func (w Worker) verify(ctx context.Context) (found []string, _ error) {
-	violations, err := engine.Verify(ctx, w.engine(), nil)
+	violations, err := storeadmin.Verify(ctx, w.engine(), nil)
 	for _, v := range violations {
 		found = append(found, fmt.Sprint(v))
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -101,7 +101,7 @@ func TestCorePagesWorkTogether(t *testing.T) {
 	countersigntest.Events[Invoice](t, db, eventlog.Log(europe), "invoice-created", 2)
 	assert.Len(t, provider.keys, 2)
 
-	violations, err := engine.Verify(ctx, db.Store, nil)
+	violations, err := storeadmin.Verify(ctx, db.Store, nil)
 	require.NoError(t, err)
 	assert.Empty(t, violations)
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -93,7 +93,7 @@ func TestErasedHotelLeavesNoneOfItsGuests(t *testing.T) {
 	<-stopped
 
 	var export, stored strings.Builder
-	require.NoError(t, engine.Export(t.Context(), db.Store, &export))
+	require.NoError(t, storeadmin.Export(t.Context(), db.Store, &export))
 	for text := range strings.SplitSeq(export.String(), `"`) {
 		decoded, _ := base64.StdEncoding.DecodeString(text) // only payloads are in base64
 		stored.WriteString(text + string(decoded))

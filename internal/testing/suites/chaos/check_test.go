@@ -11,7 +11,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -44,7 +44,7 @@ func (l *load) finish() {
 		assert.Empty(t, surplus(wanted[k], found[k]), "%s: -1 is lost, +1 is doubled or was never acknowledged", k)
 		t.Logf("%d %s", len(wanted[k]), k)
 	}
-	violations, err := engine.Verify(t.Context(), l.services[0].db.Store, nil)
+	violations, err := storeadmin.Verify(t.Context(), l.services[0].db.Store, nil)
 	require.NoError(t, err)
 	assert.Empty(t, violations)
 }

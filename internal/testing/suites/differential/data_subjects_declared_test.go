@@ -15,7 +15,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -363,11 +363,11 @@ func labelsFollowExportAndRetention(s *jobStore) {
 		_, err := retention.PruneAll(s.Context(), s.db.(retention.Store), retention.Policy{Jobs: time.Hour}, nil)
 		require.NoError(s, err)
 		var export strings.Builder
-		require.NoError(s, engine.Export(s.Context(), s.engine, &export))
+		require.NoError(s, storeadmin.Export(s.Context(), s.engine, &export))
 		return export.String()
 	}
 	export, copied := prunedExport(), memory.New()
-	require.NoError(s, engine.Import(s.Context(), copied.Store, strings.NewReader(export)))
+	require.NoError(s, storeadmin.Import(s.Context(), copied.Store, strings.NewReader(export)))
 	outcome, err := ops.EraseDataSubject(s.Context(), copied, byOfficer, "joe", nil)
 	require.NoError(s, err)
 	assert.Equal(s, ops.DataSubjectRecords{Owners: 1, Schedules: 1}, outcome.Erased)

@@ -19,6 +19,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
@@ -93,7 +94,7 @@ func eraseOneSubject[S erasableStore[T], T once.Tx](t *testing.T, h storetest.Ha
 			b.publish()
 			assert.Zero(t, b.started[ada.Name], "work of the erased person has begun")
 			assert.NotZero(t, b.started[bea.Name], "the other's reminders are sent")
-			violations, err := engine.Verify(t.Context(), engineOf(db), nil)
+			violations, err := storeadmin.Verify(t.Context(), engineOf(db), nil)
 			require.NoError(t, err)
 			assert.Empty(t, violations)
 		})
@@ -104,7 +105,7 @@ func eraseOneSubject[S erasableStore[T], T once.Tx](t *testing.T, h storetest.Ha
 func (b *bazaar[T]) eraseAda(raw engine.Store, random *rand.Rand) {
 	markersOf := func(c customer) []string {
 		var export strings.Builder
-		require.NoError(b, engine.Export(b.Context(), raw, &export))
+		require.NoError(b, storeadmin.Export(b.Context(), raw, &export))
 		require.NotContains(b, export.String(), c.subject(), "only a hash is stored")
 		found := map[string]bool{}
 		addMarkers(found, export.String())

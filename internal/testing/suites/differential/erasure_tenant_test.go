@@ -16,7 +16,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -206,7 +206,7 @@ func TestErasuresOfATenantRaceWithWorkersAndRelays(t *testing.T) {
 				assert.False(t, strings.Contains(string(job.Payload), `"`+leavingSeller+`"`), "%s %s is left", job.Trigger, job.IdempotencyID)
 			}
 		}
-		violations, err := engine.Verify(t.Context(), engineOf(backend), nil)
+		violations, err := storeadmin.Verify(t.Context(), engineOf(backend), nil)
 		require.NoError(t, err)
 		assert.Empty(t, violations)
 	})

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
@@ -123,7 +124,7 @@ func onEachStore(t *testing.T, name string, open func(keys countersign.KeyStore)
 		require.ErrorAs(t, err, new(*eventlog.ViolationsError), "a new index has the values that can be read")
 		_, err = db.AppendEvents(ctx, eventlog.AppendEvents{Sequence: log, Events: []eventlog.Event{event("ann", "ann@example.org")}})
 		require.NoError(t, err, "she can come back")
-		violations, err := engine.Verify(ctx, raw, nil)
+		violations, err := storeadmin.Verify(ctx, raw, nil)
 		require.NoError(t, err)
 		assert.Empty(t, violations)
 

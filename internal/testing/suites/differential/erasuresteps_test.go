@@ -21,6 +21,7 @@ import (
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/storetest"
@@ -74,7 +75,7 @@ func assertErased(t *testing.T, db engine.Store, tables ...string) {
 
 // finishByRetention calls check before each step that the erasure still needs.
 func finishByRetention(t *testing.T, db engine.Store, check func()) {
-	requireUnusable(t, engine.Export(t.Context(), db, io.Discard))
+	requireUnusable(t, storeadmin.Export(t.Context(), db, io.Discard))
 	assert.Equal(t, []string{"erasure_unfinished"}, brokenRules(t, db))
 	status, err := ops.Status(t.Context(), db)
 	require.NoError(t, err)

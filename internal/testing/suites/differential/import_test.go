@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
@@ -33,21 +34,21 @@ func TestUnfinishedImportIsRefusedAndRepeated(t *testing.T) {
 	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
 		ctx := t.Context()
 		s := engineOf(db)
-		require.ErrorIs(t, engine.Import(ctx, s, strings.NewReader("no export\n")), countersign.ErrMalformed)
+		require.ErrorIs(t, storeadmin.Import(ctx, s, strings.NewReader("no export\n")), countersign.ErrMalformed)
 		require.Empty(t, brokenRules(t, s))
-		require.Error(t, engine.Import(ctx, crashingProcess(db, 2, engine.Options{}), strings.NewReader(large)))
+		require.Error(t, storeadmin.Import(ctx, crashingProcess(db, 2, engine.Options{}), strings.NewReader(large)))
 
 		assert.Equal(t, []string{"import_unfinished"}, brokenRules(t, s))
-		requireUnusable(t, engine.Export(ctx, s, io.Discard))
+		requireUnusable(t, storeadmin.Export(ctx, s, io.Discard))
 		requireUnusable(t, errorOf(s.ReadEvents(ctx, eventlog.ReadEvents{Sequence: eventlog.Log(tenant)})))
 		requireUnusable(t, errorOf(s.DropNamespace(ctx, tenant)))
 		requireUnusable(t, db.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
 			return errorOf(tx.(once.Tx).LockMessage(ctx, once.Key{Handler: "h", ID: "m"}))
 		}))
 
-		require.NoError(t, engine.Import(ctx, anotherProcess(db, engine.Options{}), strings.NewReader(strings.TrimSpace(small))))
+		require.NoError(t, storeadmin.Import(ctx, anotherProcess(db, engine.Options{}), strings.NewReader(strings.TrimSpace(small))))
 		assert.Equal(t, small, exportOf(t, s), "with the export's id, and nothing of the first import")
-		require.ErrorContains(t, engine.Import(ctx, s, strings.NewReader(large)), "not empty")
+		require.ErrorContains(t, storeadmin.Import(ctx, s, strings.NewReader(large)), "not empty")
 		require.NoError(t, errorOf(s.AppendEvents(ctx, notes("", 1))))
 	})
 }
@@ -63,13 +64,13 @@ func TestExportIsCheckedBeforeTheStoreIsClosed(t *testing.T) {
 			"cut off":            rows,
 			"of a later release": rows + `{"table":"later","row":{}}`,
 		} {
-			require.ErrorIs(t, engine.Import(t.Context(), s, strings.NewReader(export)), countersign.ErrMalformed, name)
+			require.ErrorIs(t, storeadmin.Import(t.Context(), s, strings.NewReader(export)), countersign.ErrMalformed, name)
 			assert.Equal(t, before, exportOf(t, s), name)
 		}
 		begun := strings.NewReader("header" + large)
 		_, err := begun.Seek(int64(len("header")), io.SeekStart)
 		require.NoError(t, err)
-		require.NoError(t, engine.Import(t.Context(), s, begun))
+		require.NoError(t, storeadmin.Import(t.Context(), s, begun))
 		assert.Equal(t, large, exportOf(t, s))
 	})
 }
@@ -87,8 +88,8 @@ func TestLaterImportStopsAnEarlierOne(t *testing.T) {
 	db := memory.New().Store
 	first, rest, _ := strings.Cut(exportWithNotes(t, 2), "\n")
 	later := exportWithNotes(t, 3)
-	overtake := pauseReader(func() { require.NoError(t, engine.Import(t.Context(), db, strings.NewReader(later))) })
-	requireUnusable(t, engine.Import(t.Context(), db, io.MultiReader(strings.NewReader(first+"\n"), overtake, strings.NewReader(rest))))
+	overtake := pauseReader(func() { require.NoError(t, storeadmin.Import(t.Context(), db, strings.NewReader(later))) })
+	requireUnusable(t, storeadmin.Import(t.Context(), db, io.MultiReader(strings.NewReader(first+"\n"), overtake, strings.NewReader(rest))))
 	assert.Equal(t, later, exportOf(t, db))
 }
 
@@ -100,7 +101,7 @@ func (endlessLine) Read(p []byte) (int, error) {
 }
 
 func TestBadExportsAreCheap(t *testing.T) {
-	require.ErrorAs(t, engine.Import(t.Context(), memory.New().Store, endlessLine{}), new(*countersign.LimitError))
+	require.ErrorAs(t, storeadmin.Import(t.Context(), memory.New().Store, endlessLine{}), new(*countersign.LimitError))
 	const size = 1 << 20
 	numbered := func(format string) string {
 		var b strings.Builder
@@ -118,7 +119,7 @@ func TestBadExportsAreCheap(t *testing.T) {
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		err := engine.Import(t.Context(), memory.New().Store, strings.NewReader(input))
+		err := storeadmin.Import(t.Context(), memory.New().Store, strings.NewReader(input))
 		runtime.ReadMemStats(&after)
 		assert.ErrorIs(t, err, countersign.ErrMalformed, name)
 		assert.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(128*size), name)

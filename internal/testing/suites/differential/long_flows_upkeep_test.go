@@ -15,7 +15,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/stretchr/testify/require"
 )
 
@@ -59,7 +59,7 @@ func TestLongFlowMovesBetweenBackends(t *testing.T) {
 	}
 	export := func(s *jobStore) []byte {
 		var text bytes.Buffer
-		require.NoError(s, engine.Export(s.Context(), s.engine, &text))
+		require.NoError(s, storeadmin.Export(s.Context(), s.engine, &text))
 		return text.Bytes()
 	}
 
@@ -74,7 +74,7 @@ func TestLongFlowMovesBetweenBackends(t *testing.T) {
 	moved := export(first)
 
 	onEachBackend(t, func(s *jobStore) {
-		require.NoError(s, engine.Import(s.Context(), s.engine, bytes.NewReader(moved)))
+		require.NoError(s, storeadmin.Import(s.Context(), s.engine, bytes.NewReader(moved)))
 		s.verify()
 		shown, err := status.Read(s.Context(), s.db, ref)
 		require.NoError(s, err)
@@ -94,7 +94,7 @@ func TestLongFlowMovesBetweenBackends(t *testing.T) {
 		require.False(s, bytes.Contains(trimmed, []byte(flowstore.StepKey(2, "child"))))
 
 		last := newJobStore(s.T, countersigntest.Memory(s.T))
-		require.NoError(s, engine.Import(s.Context(), last.engine, bytes.NewReader(trimmed)))
+		require.NoError(s, storeadmin.Import(s.Context(), last.engine, bytes.NewReader(trimmed)))
 		handle(last, &calls)
 		send(last, "end")
 		last.advance(3 * time.Hour)

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/require"
 )
@@ -75,12 +76,12 @@ func notes(person string, n int) eventlog.AppendEvents {
 
 func exportOf(t *testing.T, db engine.Store) string {
 	var b bytes.Buffer
-	require.NoError(t, engine.Export(t.Context(), db, &b))
+	require.NoError(t, storeadmin.Export(t.Context(), db, &b))
 	return b.String()
 }
 
 func brokenRules(t *testing.T, db engine.Store) (rules []string) {
-	violations, err := engine.Verify(t.Context(), db, nil)
+	violations, err := storeadmin.Verify(t.Context(), db, nil)
 	require.NoError(t, err)
 	for _, v := range violations {
 		rules = append(rules, v.Rule)

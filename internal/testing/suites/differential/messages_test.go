@@ -21,6 +21,7 @@ import (
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
@@ -104,11 +105,11 @@ func (db messageStore) publishDue(t *testing.T, kinds ...string) (payloads []str
 
 func (db messageStore) requireSound(t *testing.T) (export string) {
 	t.Helper()
-	violations, err := engine.Verify(t.Context(), db.raw, nil)
+	violations, err := storeadmin.Verify(t.Context(), db.raw, nil)
 	require.NoError(t, err)
 	require.Empty(t, violations)
 	var out bytes.Buffer
-	require.NoError(t, engine.Export(t.Context(), db.raw, &out))
+	require.NoError(t, storeadmin.Export(t.Context(), db.raw, &out))
 	return out.String()
 }
 

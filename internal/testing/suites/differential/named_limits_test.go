@@ -13,7 +13,7 @@ import (
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
@@ -131,11 +131,11 @@ func TestNamedLimitsHoldAfterAnImport(t *testing.T) {
 	want, err := ops.ReadNamedLimits(t.Context(), source, "")
 	require.NoError(t, err)
 	var export bytes.Buffer
-	require.NoError(t, engine.Export(t.Context(), source.Store, &export))
+	require.NoError(t, storeadmin.Export(t.Context(), source.Store, &export))
 
 	onEachDatabase(t, func(t *testing.T, target storetest.Backend) {
 		db := backendOf(t, target)
-		require.NoError(t, engine.Import(t.Context(), engineOf(target), bytes.NewReader(export.Bytes())))
+		require.NoError(t, storeadmin.Import(t.Context(), engineOf(target), bytes.NewReader(export.Bytes())))
 		got, err := ops.ReadNamedLimits(t.Context(), db, "")
 		require.NoError(t, err)
 		assert.Equal(t, want, got)
@@ -149,7 +149,7 @@ func TestNamedLimitsHoldAfterAnImport(t *testing.T) {
 		require.NoError(t, err)
 		assert.Len(t, incident.ClaimLimited(t, db), 1)
 
-		found, err := engine.Verify(t.Context(), engineOf(target), nil)
+		found, err := storeadmin.Verify(t.Context(), engineOf(target), nil)
 		require.NoError(t, err)
 		assert.Empty(t, found)
 	})

@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
@@ -230,19 +231,19 @@ func TestRowsOfNewJobsAreImportedBeforeLaterOnes(t *testing.T) {
 
 	onlyRows := memory.New().Store
 	incident.InsertRows(t, onlyRows, 0, incident.Row{"number": int64(1 << 48)})
-	require.ErrorContains(t, engine.Import(t.Context(), onlyRows, strings.NewReader(export)), "not empty")
-	require.ErrorIs(t, engine.Import(t.Context(), memory.New().Store, strings.NewReader(exportOf(t, onlyRows))), countersign.ErrMalformed)
+	require.ErrorContains(t, storeadmin.Import(t.Context(), onlyRows, strings.NewReader(export)), "not empty")
+	require.ErrorIs(t, storeadmin.Import(t.Context(), memory.New().Store, strings.NewReader(exportOf(t, onlyRows))), countersign.ErrMalformed)
 
 	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
 		ctx := t.Context()
 		s := engineOf(db)
-		require.Error(t, engine.Import(ctx, crashingProcess(db, 2, engine.Options{}), strings.NewReader(export)))
+		require.Error(t, storeadmin.Import(ctx, crashingProcess(db, 2, engine.Options{}), strings.NewReader(export)))
 		incident.InsertRows(t, s, 0, incident.Row{"id": "during the import", "number": int64(1)})
-		require.NoError(t, engine.Import(ctx, s, strings.NewReader(export)))
+		require.NoError(t, storeadmin.Import(ctx, s, strings.NewReader(export)))
 
 		want := []string{"default mail refused dead_letter", "default mail first pending", "default mail second pending", "default mail during the import pending"}
 		again := memory.New().Store
-		require.NoError(t, engine.Import(ctx, again, strings.NewReader(exportOf(t, s))))
+		require.NoError(t, storeadmin.Import(ctx, again, strings.NewReader(exportOf(t, s))))
 		for _, imported := range []engine.Store{s, again} {
 			names, _ := listRows(t, imported)
 			assert.Equal(t, want, names)
@@ -260,7 +261,7 @@ func TestRowsThatSQLInsertsFollowTheImportedOnes(t *testing.T) {
 	source := memory.New().Store
 	incident.InsertRows(t, source, 0, incident.Row{"id": "a", "number": int64(1)}, incident.Row{"id": "b", "number": int64(2)})
 	for name, c := range consoles(t) {
-		require.NoError(t, engine.Import(t.Context(), port.Of(c.db).Engine().(engine.Store), strings.NewReader(exportOf(t, source))), name)
+		require.NoError(t, storeadmin.Import(t.Context(), port.Of(c.db).Engine().(engine.Store), strings.NewReader(exportOf(t, source))), name)
 		_, inserted := c.query(t, "INSERT INTO "+c.tables+"new_jobs (kind, id, payload) VALUES ('mail', 'c', '1') RETURNING number")
 		assert.Equal(t, [][]string{{"1"}}, inserted, name)
 		names, _ := listRows(t, c.db)

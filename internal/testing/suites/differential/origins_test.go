@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -63,7 +64,7 @@ func TestSearchFindsTheSiblingsOfAnOrderInALargeOutbox(t *testing.T) {
 		check(s)
 
 		imported := anotherProcess(openEmpty(t, memoryHarness()), engine.Options{})
-		require.NoError(t, engine.Import(ctx, imported, strings.NewReader(exportOf(t, s))))
+		require.NoError(t, storeadmin.Import(ctx, imported, strings.NewReader(exportOf(t, s))))
 		check(imported)
 	})
 }

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
@@ -58,7 +58,7 @@ func TestClusterHandlesEachAcknowledgedOrderOnce(t *testing.T) {
 	acknowledged := b.gone()
 	require.Len(t, acknowledged, messages)
 	requireHandledOnce(t, db, acknowledged)
-	violations, err := engine.Verify(t.Context(), db.Store, nil)
+	violations, err := storeadmin.Verify(t.Context(), db.Store, nil)
 	require.NoError(t, err)
 	require.Empty(t, violations)
 	t.Logf("%d messages, %d deliveries, %d kills, %d commits undone by the failover", messages, b.deliveries(), kills, undone)

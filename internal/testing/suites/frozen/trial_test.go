@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 )
 
 const (
@@ -218,7 +219,7 @@ func (tr trial) checkBooks(ctx context.Context, w work, db *store.Database, call
 			return fmt.Errorf("%w: they have the effect %d times, and not %d to %d", errWrongBooks, count, least, most)
 		}
 	}
-	violations, err := engine.Verify(ctx, engineOf(db), nil)
+	violations, err := storeadmin.Verify(ctx, engineOf(db), nil)
 	if len(violations) > 0 {
 		return fmt.Errorf("%w: %v", errWrongBooks, violations)
 	}

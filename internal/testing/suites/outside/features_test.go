@@ -27,6 +27,7 @@ import (
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -250,10 +251,10 @@ func TestRetentionErasureAndTransfer(t *testing.T) {
 	require.NoError(t, err)
 
 	var export bytes.Buffer
-	require.NoError(t, engine.Export(ctx, db.Store, &export))
+	require.NoError(t, storeadmin.Export(ctx, db.Store, &export))
 	copied := open(t, &server{}, engine.Options{})
-	require.NoError(t, engine.Import(ctx, copied.Store, &export))
-	violations, err := engine.Verify(ctx, copied.Store, nil)
+	require.NoError(t, storeadmin.Import(ctx, copied.Store, &export))
+	violations, err := storeadmin.Verify(ctx, copied.Store, nil)
 	require.NoError(t, err)
 	assert.Empty(t, violations)
 	countersigntest.Jobs[string](t, copied, "invoice", 2)

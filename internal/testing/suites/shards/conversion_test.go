@@ -34,6 +34,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -112,7 +113,7 @@ func (v converter) requireSame(t *testing.T, before string, where ...string) {
 func fillEveryTable(t *testing.T, db processes.Database) {
 	ctx := t.Context()
 	export := bytes.NewReader(stored.ReadFile(t, "../../upgrade/testdata/0.1.0/export.jsonl.gz"))
-	require.NoError(t, engine.Import(ctx, processes.EngineOf(db), export))
+	require.NoError(t, storeadmin.Import(ctx, processes.EngineOf(db), export))
 	tour.Take(t, db)
 
 	_, err := occurrence.Define[int]("unique", occurrence.JobOptions{}).Record(ctx, db, 1, &occurrence.RecordOptions{UniqueKey: "k"})

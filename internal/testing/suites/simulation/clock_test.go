@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 )
 
 // A jumpingClock is the database's clock. It differs from that of the processes.
@@ -166,7 +167,7 @@ func (w *world) checkJumps(ctx context.Context, b *jumpBooks, ticks []string) {
 	if status, err := w.db.ReadQueue(ctx, jumpQueue); err != nil || slices.ContainsFunc(status, hasWork) {
 		w.fail("long after the last jump, jobs are waiting: %+v, %v", status, err)
 	}
-	if violations, err := engine.Verify(ctx, w.db.Store, nil); err != nil || len(violations) > 0 {
+	if violations, err := storeadmin.Verify(ctx, w.db.Store, nil); err != nil || len(violations) > 0 {
 		w.fail("verify after the jumps: %+v, %v", violations, err)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 )
 
 // hasLeasing reports whether the history is that of jobs which are leased when they are recorded. It has nothing else.
@@ -73,7 +74,7 @@ func (w *world) runLeasing(ctx context.Context) {
 	pods.Wait()
 	time.Sleep(2 * pause) // groups without their callers go on
 	b.show("%d mails have started without a claim", b.leased)
-	if violations, err := engine.Verify(context.WithoutCancel(ctx), b.db.Store, nil); err != nil || len(violations) > 0 {
+	if violations, err := storeadmin.Verify(context.WithoutCancel(ctx), b.db.Store, nil); err != nil || len(violations) > 0 {
 		b.fail("verify: %+v, %v", violations, err)
 	}
 }

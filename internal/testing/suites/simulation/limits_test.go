@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 )
 
 // hasLimits reports whether the history is one of named limits. It has nothing else.
@@ -128,7 +129,7 @@ func (w *world) runLimits(ctx context.Context) {
 	w.awaitLimited(ctx, promptly)
 	workers.stop()
 	time.Sleep(2 * pause) // groups without their callers go on
-	if violations, err := engine.Verify(context.WithoutCancel(ctx), w.db.Store, nil); err != nil || len(violations) > 0 {
+	if violations, err := storeadmin.Verify(context.WithoutCancel(ctx), w.db.Store, nil); err != nil || len(violations) > 0 {
 		w.fail("verify: %+v, %v", violations, err)
 	}
 }

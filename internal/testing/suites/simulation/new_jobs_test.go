@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -181,7 +182,7 @@ func (b *rowBooks) checkStore(ctx context.Context) {
 	if !slices.Equal(found, wanted) {
 		b.fail("the rows have become %q, and not %q", found, wanted)
 	}
-	if violations, err := engine.Verify(ctx, b.db.Store, nil); err != nil || len(violations) > 0 {
+	if violations, err := storeadmin.Verify(ctx, b.db.Store, nil); err != nil || len(violations) > 0 {
 		b.fail("verify: %+v, %v", violations, err)
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 )
 
 // hasPauses reports whether the history is that of a pause for all tenants. It has nothing else.
@@ -196,7 +196,7 @@ func (b *pauseBooks) checkStore(ctx context.Context) {
 	if pauses, err := ops.ListKindPauses(ctx, b.db); err != nil || len(pauses) > 0 {
 		b.fail("after the resume, the pauses for new tenants are %+v, %v", pauses, err)
 	}
-	if violations, err := engine.Verify(ctx, b.db.Store, nil); err != nil || len(violations) > 0 {
+	if violations, err := storeadmin.Verify(ctx, b.db.Store, nil); err != nil || len(violations) > 0 {
 		b.fail("verify: %+v, %v", violations, err)
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/repeatable"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 )
 
 func TestMain(m *testing.M) { os.Exit(repeatable.Main(m)) }
@@ -31,6 +31,6 @@ func (w *world) showExport(ctx context.Context) {
 		return
 	}
 	digest := sha256.New()
-	err := engine.Export(ctx, w.db.Store, digest)
+	err := storeadmin.Export(ctx, w.db.Store, digest)
 	w.show("the export has the digest %x (error: %v)", digest.Sum(nil), err)
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/require"
@@ -762,7 +763,7 @@ func (w *world) check(ctx context.Context, db *memory.Store) string {
 	if left := w.pending(ctx, db); w.relays() && (left > 0 || len(w.received) != effects) {
 		return fmt.Sprintf("%d effects were published, and %d were not", len(w.received), left)
 	}
-	if violations, err := engine.Verify(ctx, db.Store, nil); err != nil || len(violations) > 0 {
+	if violations, err := storeadmin.Verify(ctx, db.Store, nil); err != nil || len(violations) > 0 {
 		return fmt.Sprintf("verify: %+v, %v", violations, err)
 	}
 	work, err := db.ListOccurrences(ctx, occurrence.ListOccurrences{Scope: jobs})

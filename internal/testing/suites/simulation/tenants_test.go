@@ -16,7 +16,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 )
 
 // hasTenants reports whether the history is that of a tenant's erasure. It has nothing else.
@@ -263,7 +263,7 @@ func (b *tenantBooks) awaitNeighbour(ctx context.Context) {
 
 func (b *tenantBooks) checkStore(ctx context.Context) {
 	var export strings.Builder
-	if err := engine.Export(ctx, b.db.Store, &export); err != nil {
+	if err := storeadmin.Export(ctx, b.db.Store, &export); err != nil {
 		b.fail("%v", err)
 	}
 	for line := range strings.Lines(export.String()) {
@@ -279,7 +279,7 @@ func (b *tenantBooks) checkStore(ctx context.Context) {
 	if closing, err := b.db.ReadClosing(ctx, accountIDs[stayingTenant]); err != nil || closing.Operator != "" {
 		b.fail("the neighbour's account is closed: %+v, %v", closing, err)
 	}
-	if violations, err := engine.Verify(ctx, b.db.Store, nil); err != nil || len(violations) > 0 {
+	if violations, err := storeadmin.Verify(ctx, b.db.Store, nil); err != nil || len(violations) > 0 {
 		b.fail("verify: %+v, %v", violations, err)
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/answers"
-	"github.com/countersign/countersign/store/engine/internal/inspector"
+	"github.com/countersign/countersign/store/engine/internal/inspector/recent"
 	"github.com/countersign/countersign/store/engine/internal/jobs/joberase"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -93,7 +93,7 @@ func removeSchedule(ctx context.Context, tx driver.Tx, r inspect.Labelled) (isRe
 // because an older release has recorded them. A tick with another payload can be that of an earlier schedule with the
 // same id, so it gets none.
 func labelTicks(ctx context.Context, tx driver.Tx, scope countersign.Scope, schedule schema.ScheduleRow, subject string) (added schema.LabelRows, err error) {
-	ticks, err := inspector.FindRecentTicks(ctx, tx, schedule)
+	ticks, err := recent.Ticks(ctx, tx, schedule)
 	if err != nil {
 		return nil, err
 	}

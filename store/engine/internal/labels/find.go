@@ -18,7 +18,6 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
-	"github.com/countersign/countersign/store/engine/internal/inspector"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -29,7 +28,7 @@ var (
 	labelsOfSubject = table.NewQuery(schema.LabelTable, "subject_hash", "kind key_a key_b key_c")
 	labelsOfTenant  = table.NewQuery(schema.LabelTable, "tenant_hash", "kind key_a key_b key_c")
 
-	jobAt        = table.With(schema.OccurrenceAt, table.Show(inspector.LinkColumns))
+	jobAt        = table.With(schema.OccurrenceAt, table.Show(LinkColumns))
 	answerByID   = table.With(schema.AnswerByID, table.Show("handler message_id answered_at"))
 	scheduleByID = table.NewQuery(schema.ScheduleTable, "queue_key schedule_id", "", table.Show("queue_key schedule_id"))
 	failureByID  = table.NewQuery(schema.FailureTable, "handler message_id", "")
@@ -161,10 +160,27 @@ func (found records) readJobs(ctx context.Context, db driver.Reader, rows []sche
 	}
 	err := db.Read(ctx, &jobs.Read)
 	for row := range jobs.Each {
-		job := inspector.LinkedJobOf(scopes[row.Queue], row)
+		job := LinkedJobOf(scopes[row.Queue], row)
 		found[schema.JobLabelKey(job.Scope, job.Number)] = inspect.Labelled{Record: countersign.NewSubject(countersign.JobSubject, job.ID()), Job: job}
 	}
 	return err
+}
+
+// LinkColumns are the columns of a job that [LinkedJobOf] needs.
+const LinkColumns = "queue_key number trigger_id phase at order_key idempotency_id ended_at cause unique_key limit_key"
+
+// LinkedJobOf returns what an erasure needs to know of a job. The row must have the [LinkColumns].
+func LinkedJobOf(scope countersign.Scope, r schema.OccurrenceRow) inspect.LinkedJob {
+	unfinished := []schema.Phase{schema.Delayed, schema.Ready, schema.Leased, schema.Quarantined}
+	job := inspect.LinkedJob{
+		Scope: scope, Number: r.Number, Trigger: r.Trigger, IdempotencyID: r.IdempotencyID,
+		UniqueKey: r.UniqueKey, OrderKey: r.OrderKey, LimitKey: r.LimitKey, Cause: r.Cause,
+		HasEnded: !slices.Contains(unfinished, r.Phase),
+	}
+	if r.Phase == schema.Leased || r.IsStopping() {
+		job.LeaseUntil = time.UnixMicro(r.At)
+	}
+	return job
 }
 
 func (found records) readMessages(ctx context.Context, db driver.Reader, rows []schema.LabelRow) error {

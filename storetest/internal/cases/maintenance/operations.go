@@ -22,6 +22,7 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/engine/storereader"
 	"github.com/countersign/countersign/storetest/internal/deep"
 	"github.com/countersign/countersign/storetest/internal/model"
 	"github.com/countersign/countersign/storetest/internal/sample"
@@ -456,7 +457,7 @@ func findNeglectedWork(t suite.T, h suite.Harness) {
 		}
 	}
 	if p, isEngine := port.Of(db).(inspect.Port); isEngine {
-		comparePublicBacklog(t, p.NewReader(), db)
+		comparePublicBacklog(t, storereader.New(p), db)
 	}
 }
 

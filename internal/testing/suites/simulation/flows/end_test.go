@@ -8,7 +8,7 @@ import (
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 )
 
 // An ending is how a flow has ended, as Wait tells it.
@@ -51,7 +51,7 @@ func (w *world) checkEnd() {
 	}
 	w.checkOrderKey()
 	w.checkSignals()
-	if violations, err := engine.Verify(w.ctx, w.db.Store, nil); err != nil || len(violations) > 0 {
+	if violations, err := storeadmin.Verify(w.ctx, w.db.Store, nil); err != nil || len(violations) > 0 {
 		w.fail("verify: %+v, %v", violations, err)
 	}
 }

@@ -12,7 +12,7 @@ import (
 
 	"github.com/countersign/countersign/internal/testing/harness/repeatable"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
-	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/storeadmin"
 )
 
 var (
@@ -77,6 +77,6 @@ func (w *world) showExport() {
 		return
 	}
 	digest := sha256.New()
-	err := engine.Export(w.ctx, w.db.Store, digest)
+	err := storeadmin.Export(w.ctx, w.db.Store, digest)
 	w.show("the export has the digest %x (error: %v)", digest.Sum(nil), err)
 }
