@@ -25,7 +25,7 @@ var guards = []rule{
 		"if !prunedThrough.IsZero() && !req.PublishedAt.After(prunedThrough)", "$0 && !OUT"},
 	{132, "once.Do notes a message that is sent again", engineFolder + "answers/answers.go", "return extendRetention(ctx, tx, row, key)", "if OUT { return nil }; $0"},
 	{0, "the id of an undated message stays", engineFolder + "prune/answers.go", "if row.KeepsID", "$0 && !OUT"},
-	{66, "an owner notes a message that is sent again", "durable/rules/commit.go", "record.PublishedAt = published", "if !OUT { $0 }"},
+	{66, "an owner notes a message that is sent again", "durable/rules/rules.go", "record.PublishedAt = published", "if !OUT { $0 }"},
 }
 
 // limitRules are the promises of named limits. Locks are not among them, because the transactions of this simulation never overlap:
@@ -38,7 +38,7 @@ var limitRules = []rule{
 	{7, "a claim stores its places", limitsFolder + "take.go", "u.places = append(u.places, Place{queueKey, leased.Number, leased.Epoch})", "if !OUT { $0 }"},
 	{7, "a claim takes tokens", limitsFolder + "take.go", "u.Row.RateAt = u.bucket().Take(1, now)", "if !OUT { $0 }"},
 	{2471, "a lease is voided when its place is taken", claimRules, "func Void(i Item) Item {", "$0 if OUT { return i };"},
-	{103, "a cancelled job keeps its place while it runs", limitsFolder + "places.go", "mayStillRun := ", "$0!OUT && "},
+	{103, "a cancelled job keeps its place while it runs", limitsFolder + "use.go", "mayStillRun := ", "$0!OUT && "},
 	{71, "the queue is the key of a job without one", limitsFolder + "keys.go",
 		"return Key{limit.Name, cmp.Or(limitKey, queue.Namespace)}", "if OUT { return Key{limit.Name, limitKey} }; $0"},
 	{7, "a compensation has the limits of its job", limitsFolder + "keys.go", "func KindOf(trigger string) string {", "$0 if OUT { return trigger };"},
@@ -49,7 +49,7 @@ var limitRules = []rule{
 	{199, "a shorter delay does not shorten a pause", limitsFolder + "pause.go", "if !until.After(u.PausedUntil(now))", "$0 && !OUT"},
 
 	// Deployments and overrides.
-	{103, "stored limits bind a claim that brings none", engineFolder + "claims/lease/named.go",
+	{103, "stored limits bind a claim that brings none", engineFolder + "claims/lease/candidates.go",
 		"return c.book.FindTriggers(names)", "if OUT && c.request.Limits == nil { names = nil }; $0"},
 	{7, "a new worker stores its limits", limitsFolder + "definitions.go", "return isNew ||", "return isNew && !OUT ||"},
 	{391, "an old worker obeys the stored limits", limitsFolder + "definitions.go", "isKnown := ", "$0!OUT && "},
@@ -67,9 +67,9 @@ var limitRules = []rule{
 	// No due job starves.
 	{7, "a postponed job goes to the back", "occurrence/rules/settle.go", "i.IsRequeued = true", "i.IsRequeued = !OUT"},
 	{7, "a claim ranks a returning job by its due time", engineFolder + "claims/lease/candidates.go", "candidate.Rank = row.RequeuedRank()", "if !OUT { $0 }"},
-	{135, "a claim looks behind the returning jobs of a key", engineFolder + "claims/lease/slotorder.go", "return len(w.jobs) < size ||", "$0 OUT ||"},
+	{135, "a claim looks behind the returning jobs of a key", engineFolder + "claims/lease/requeued.go", "return len(w.jobs) < size ||", "$0 OUT ||"},
 	{39, "kinds with the same limits are served round-robin", engineFolder + "claims/search/duelist.go", `if q.key.limits == ""`, "$0 || OUT"},
-	{167, "kinds with one limit in common are served round-robin", engineFolder + "claims/search/lines.go", `return l.limits != ""`, "$0 && !OUT"},
+	{167, "kinds with one limit in common are served round-robin", engineFolder + "claims/search/duelist.go", `return l.limits != ""`, "$0 && !OUT"},
 	{39, "a kind that was served goes to the back", engineFolder + "claims/lease/turns.go", "k.Turn = c.lastTurn", "if !OUT { $0 }"},
 }
 

@@ -75,7 +75,7 @@ var rules = []rule{
 	{328, "no wait begins beside a cancellation", engineFolder + "release.go", "hasMissedCancel := ", "$0!OUT && "},
 	{1141, "no flow completes beside a cancellation", engineFolder + "release.go", "case r.End != nil && isGoingForward:", "case r.End != nil && (isGoingForward || OUT && f.head.Undoing == nil):"},
 	{143, "a failure beside a cancellation ends as cancelled", engineFolder + "update.go", "case f.head.Cancel != nil", "$0 && !OUT"},
-	{428, "the handler does not see a cancellation", "flow/child_wait.go",
+	{428, "the handler does not see a cancellation", "flow/child.go",
 		"outcomes, misfit := decodeChildren(f, children)", "$0; if OUT && misfit == nil && missing == nil && f.mustUndo() { s.matchIfStored(); return outcomes, nil }"},
 	{27, "undoing cancels the children", engineFolder + "cancel.go", "b.cancel(child, c)", "if !OUT { $0 }"},
 	{27, "undoing waits for the children", "flow/end.go", "unfinished := f.unfinishedChildren()", "$0; if OUT { unfinished = nil }"},
@@ -89,9 +89,9 @@ var rules = []rule{
 	// Signals.
 	{1, "unread signals are listed", engineFolder + "unread.go", "b.writeUnreadEntry(f, len(signals))", "if !OUT { $0 }"},
 	{1, "a signal can be declared as one that may be left unread", "flow/signal.go", "g.mayBeUnread = true", "g.mayBeUnread = !OUT"},
-	{30, "a closing wait refuses a second signal", engineFolder + "closing.go", "step.Outcome == nil && hasSignal", "$0 && !OUT"},
-	{218, "a closing wait refuses a signal after its deadline", engineFolder + "closing.go", "!now.Before(step.Until)", "$0 && !OUT"},
-	{13, "a signal stays closed after its wait", engineFolder + "closing.go", "if step == nil", "$0 || OUT && step.Outcome != nil"},
+	{30, "a closing wait refuses a second signal", engineFolder + "signal.go", "step.Outcome == nil && hasSignal", "$0 && !OUT"},
+	{218, "a closing wait refuses a signal after its deadline", engineFolder + "signal.go", "!now.Before(step.Until)", "$0 && !OUT"},
+	{13, "a signal stays closed after its wait", engineFolder + "signal.go", "if step == nil", "$0 || OUT && step.Outcome != nil"},
 
 	// First, and SleepUntil.
 	{11, "the signal that came first wins", "flow/first.go", "signal.Position < ofSignals.signal.Position", "$0 && !OUT"},
@@ -105,7 +105,7 @@ var rules = []rule{
 	{12, "the deadline of a First is fixed when it begins", "flow/first.go", "if !w.isStored()", "$0 || OUT && !w.ends.deadline.IsZero()"},
 	{69, "SleepUntil waits until its time", "flow/sleep.go", "s.Until = limit.deadline", "if !OUT || s.Kind != flowstore.KindSleep { $0 }"},
 	{37, "each signal of a First wakes it", portFolder + "history.go", "|| w.IsFirst", "$0 && !OUT"},
-	{165, "no First begins to wait beside the end of its child", engineFolder + "first.go", "waiting.Missing < len(r.Children)", "$0 && !OUT"},
+	{165, "no First begins to wait beside the end of its child", engineFolder + "release.go", "waiting.Missing < len(r.Children)", "$0 && !OUT"},
 
 	// Rounds.
 	{19, "Continue does nothing after a suspension", "flow/continue.go", `if err := f.enter("Continue")`, "if OUT && f.live != nil && !f.hasUnasked() && !f.mustUndo() && f.verdict != nil && !f.verdict.IsHeld { f.overrule() }; $0"},
@@ -116,7 +116,7 @@ var rules = []rule{
 	{430, "irreversibility ends with its round", engineFolder + "rounds.go", "head.IsIrreversible = false", "if !OUT { $0 }"},
 	{24, "irreversibility also ends in the stored steps", engineFolder + "rounds.go", "step.IsIrreversible = false", "if !OUT { $0 }"},
 	{2, "the first Continue stores a step of its own", engineFolder + "rounds.go", "if !f.round.IsLater()", "$0 && !OUT"},
-	{10, "that step is never deleted", engineFolder + "rounds_delete.go", "key != flowstore.ContinuedName", "($0 || OUT)"},
+	{10, "that step is never deleted", engineFolder + "rounds.go", "key != flowstore.ContinuedName", "($0 || OUT)"},
 	{2, "each round has its own keys for steps", "flow/step_keyed.go",
 		"key := jobstep.ProviderKey(f.live.job.GlobalID, s.Key())", "$0; if OUT { key = jobstep.ProviderKey(f.live.job.GlobalID, s.Name) }"},
 	{103, "each round has its own keys for calls", "flow/step_call.go", "Name: s.Key(),", "Name: map[bool]string{false: s.Key(), true: s.Name}[OUT],"},
@@ -125,23 +125,23 @@ var rules = []rule{
 	{11, "a taken signal does not carry over", engineFolder + "rounds.go", "isTaken[step.Outcome.Signal] = true", "isTaken[step.Outcome.Signal] = !OUT"},
 	{132, "the id of a signal outlasts its round", engineFolder + "rounds.go",
 		"b.putText(f, f.key(jobstep.FlowSignal, signal.Key), []byte(flowstore.TakenSignal))", "$0; if OUT { b.deleteReceipt(f, f.key(jobstep.FlowSignal, signal.Key)) }"},
-	{11, "a signal without an entry in the inbox is read", engineFolder + "read_round.go", "if !isInboxWhole", "$0 && !OUT"},
+	{11, "a signal without an entry in the inbox is read", engineFolder + "read.go", "if !isInboxWhole", "$0 && !OUT"},
 	{16, "overlooked signals are listed", engineFolder + "rounds.go", "b.listOverlooked(f)", "if !OUT { $0 }"},
 	{11, "a signal for whose name the round has waited is not overlooked", engineFolder + "rounds.go", "delete(isOverlooked, name)", "if !OUT { $0 }"},
 	{16, "a signal is overlooked only after a whole round", portFolder + "rounds.go", "signal.Position <= r.OverlookedUpTo", "($0 || OUT)"},
 	{82, "an overlooked signal that is taken is no longer listed", engineFolder + "update.go", "b.listOverlooked(f)", "if !OUT { $0 }"},
 	{16, "a dismissal deletes the overlooked signals", engineFolder + "unread.go", "return isDismissed[s.Position]", "$0 && !OUT"},
 	{1133, "a dismissed signal is not taken", engineFolder + "update.go", "if u.TakesOverlooked && !u.isStepStored(f)", "$0 && !OUT"},
-	{474, "a closed signal stays closed for senders in later rounds", engineFolder + "closing.go", "f.round.Keeps(closed)", "$0 && !OUT"},
-	{474, "a wait for a signal that an earlier round has closed holds the flow", "flow/signal_closing.go", "if f.round.Closed == 0", "$0 || OUT"},
+	{474, "a closed signal stays closed for senders in later rounds", engineFolder + "signal.go", "f.round.Keeps(closed)", "$0 && !OUT"},
+	{474, "a wait for a signal that an earlier round has closed holds the flow", "flow/signal.go", "if f.round.Closed == 0", "$0 || OUT"},
 	{6, "an idle round lasts a second", engineFolder + "rounds.go", "if !hasTaken && !f.head.HasWaited", "$0 && !OUT"},
 	{185, "a time that has passed is no wait", engineFolder + "release.go", "head.HasWaited || until.After(b.now)", "$0 || OUT"},
 	{11, "only the previous round is kept", "flow/continue.go", "if f.live == nil || !f.round.IsLater()", "$0 || OUT"},
-	{16, "the step of a child outlasts its round", engineFolder + "rounds_delete.go", "case step.Child == nil", "$0 || OUT"},
+	{16, "the step of a child outlasts its round", engineFolder + "rounds.go", "case step.Child == nil", "$0 || OUT"},
 
 	// The status.
 	{2, "the status is stored", engineFolder + "update.go", "if u.Status != nil", "$0 && !OUT"},
 	{12, "a suspended run sets no status", "flow/status.go", "case f.verdict != nil ||", "case f.verdict != nil && !OUT ||"},
-	{285, "code that does not match stores no status", "flow/program.go", "if !f.hasUnasked()", "$0 || OUT"},
+	{285, "code that does not match stores no status", "flow/run.go", "if !f.hasUnasked()", "$0 || OUT"},
 	{1602, "a replay does not move the status back", "flow/status.go", "case s.wanted.IsBefore(*s.stored)", "$0 && !OUT"},
 }
