@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -44,4 +46,31 @@ func TestLibraryHasNoSideDoors(t *testing.T) {
 		return nil
 	})
 	require.NoError(t, err)
+}
+
+// A new context value needs a reason, and a row in the table of ARCHITECTURE.md.
+func TestContextValuesAreListed(t *testing.T) {
+	t.Chdir(root)
+	page, err := os.ReadFile("ARCHITECTURE.md")
+	require.NoError(t, err)
+	_, table, _ := strings.Cut(string(page), "| it crosses |")
+	table, _, _ = strings.Cut(table, "\n\n")
+	var listed []string
+	for line := range strings.Lines(table) {
+		cells := strings.Split(strings.TrimRight(line, "|\n"), "|")
+		for place := range strings.SplitSeq(cells[len(cells)-1], ",") {
+			listed = append(listed, strings.Trim(place, "` "))
+		}
+	}
+	notCore := regexp.MustCompile(`^(bench|brokers|examples|integrations|internal/testing|remote|storetest)/|_test\.go$`)
+	setsValue := regexp.MustCompile(`context\.WithValue\(|\) Value\(key any\) any`)
+	for _, name := range repositoryPaths(t) {
+		if !strings.HasSuffix(name, ".go") || notCore.MatchString(name) {
+			continue
+		}
+		source, err := os.ReadFile(name)
+		require.NoError(t, err)
+		isListed := slices.ContainsFunc(listed, func(place string) bool { return strings.HasPrefix(name+"/", place+"/") })
+		assert.False(t, setsValue.Match(source) && !isListed, "%s puts a value into a context", name)
+	}
 }
