@@ -5,7 +5,7 @@ import "context"
 // An Intake is a worker's offer to take the jobs that its own process records. The store then inserts such a job with
 // the worker's lease. occurrence/intake.go has the steps. An Intake is safe for concurrent use.
 //
-// Its methods are those that claims use. A store gets the others by asserting a [Receiver].
+// Its methods are those that claims use. A store gets the others from [ReceiverOf].
 type Intake interface {
 	// NoteBacklog says that a job for this worker is recorded without a lease, because no worker had a slot.
 	NoteBacklog()
@@ -26,6 +26,12 @@ type Receiver[J any] interface {
 	Connect(open func() IntakeStore[J])
 	// Reserve returns a slot for a job that is about to be recorded, or nil.
 	Reserve(id string) Reservation[J]
+}
+
+// ReceiverOf returns the intake of a link's worker, or nil if it has none.
+func ReceiverOf[J any](link *Link) Receiver[J] {
+	receiver, _ := link.Slots().Intake.(Receiver[J])
+	return receiver
 }
 
 // A LeasedJob is a job that was inserted with a worker's lease, and must pass [IntakeStore].Check before it starts.

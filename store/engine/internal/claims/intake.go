@@ -70,7 +70,7 @@ type intake struct {
 // connectIntake registers the claim's worker for jobs that are leased when they are recorded, unless it is registered
 // already. It returns nil if the worker accepts no such jobs, or the claim runs in a user's transaction.
 func (cl *Claimer) connectIntake(link *jobhost.Link, req occurrence.ClaimOccurrences) jobhost.Intake {
-	worker, _ := link.Slots().Intake.(jobhost.Receiver[occurrence.Claimed])
+	worker := jobhost.ReceiverOf[occurrence.Claimed](link)
 	if worker == nil || cl.handle.Joined {
 		return nil
 	}
