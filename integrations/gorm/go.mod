@@ -3,7 +3,7 @@ module github.com/countersign/countersign/integrations/gorm
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270109023838-82b2d1e22e63
+	github.com/countersign/countersign v0.0.0-20270109092708-617c6ec2bcfa
 	github.com/glebarez/sqlite v1.11.0
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/stretchr/testify v1.12.1
