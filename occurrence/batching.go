@@ -12,54 +12,56 @@ import (
 )
 
 // A transaction costs the database about as much as ten jobs in it do, so a busy worker batches its requests. It works
-// in rounds: it claims, pauses, and stores the completions that have piled up during the pause. The jobs of a round
-// then share two transactions, instead of needing two each. An idle worker doesn't pause, and stores each completion at
-// once.
+// in rounds: it claims jobs, pauses, and stores the completions of the jobs that have succeeded during the pause. The
+// jobs of a round then share two transactions, instead of needing two each. An idle worker doesn't pause, and stores
+// each completion at once.
 //
-//   - The [pace] decides whether the worker pauses, and for how long.
-//   - The [claimBatcher] holds the completions of claimed jobs back until the pause ends.
+//   - The [pace] decides whether the worker pauses after a claim, and for how long.
+//   - The [claimBatcher] delays storing the completions of claimed jobs until the pause ends.
 //   - The [intakeBatcher] batches the completions of jobs that were leased when they were enqueued. These jobs have no
 //     claims, and so no pauses.
 //
 // # Invariants
 //
-//   - The completions of claimed jobs wait only during a pause, and are stored before the next claim. So they hold no
-//     slot that this claim needs.
-//   - Only a plain completion waits. Any other outcome is stored at once, and so is that of a flow, of a job with an
-//     order key, and of a job that the store reports as fragile.
-//   - There is no pause while more jobs can be claimed. A pause ends early when a job frees a slot of a full kind or
-//     named limit, or an order key that another job needs. It also ends when a rate limit lets a job start, when the
-//     store says that others wait for a job, and when the worker stops.
-//   - Without a [jobhost.Report] the worker can't know these things, and does not pause.
+//   - The completions of claimed jobs wait only during a pause, and are stored before the next claim. So those jobs
+//     hold no concurrency slot that the next claim needs.
+//   - Only the completion of a successful job waits. Any other outcome is stored at once. So is the outcome of a
+//     workflow, of a job with an order key, and of a job for which a crash would cost more than a rerun.
+//   - There is no pause while more jobs can be claimed. A pause ends early when a job frees something that due jobs
+//     wait for: a slot in the concurrency limit of a job kind or in a named limit, or an order key. It also ends when a
+//     rate limit lets a job start, when the store says that others wait for a due job, and when the worker stops.
+//   - The worker learns of remaining jobs and full limits from the store's [jobhost.Report] on each claim. Without that
+//     report, it does not pause.
 
-// A claimBatcher holds the completions of claimed jobs back while the worker pauses between two claims, so that they
+// A claimBatcher delays storing job completions while the worker pauses between two claims, so that the completions
 // share a commit. It is safe for concurrent use.
 type claimBatcher struct {
 	mu    sync.Mutex
-	pause *pause                 // the current pause, or nil
-	freed map[jobhost.Limit]bool // the limits that jobs have freed since the last claim began
+	pause *pause                 // the worker's current pause between two claims, or nil
+	freed map[jobhost.Limit]bool // the concurrency limits and order keys that jobs have freed since the last claim
 }
 
-// A pause is the time between two claims of a busy worker.
+// A pause is the time that a busy worker waits between two claims, so that it can claim and complete jobs in batches.
 type pause struct {
-	holdsCompletions bool                   // completions wait until the pause ends
-	full             map[jobhost.Limit]bool // the limits that the last claim has found full
-	slotFreed        chan struct{}          // gets a value when a job frees one of the full limits
-	ended            chan struct{}          // is closed when the pause ends, and the waiting completions can be sent
-	stored           chan struct{}          // is closed when all of those completions are stored
+	holdsCompletions bool                   // job completions are not stored until the pause ends
+	full             map[jobhost.Limit]bool // the concurrency limits and order keys that keep due jobs waiting
+	slotFreed        chan struct{}          // gets a value when a finished job frees an entry of full
+	ended            chan struct{}          // closed when the pause ends, so delayed completions can be stored
+	stored           chan struct{}          // closed when all completions that the pause delayed are stored
 
-	unstored int // completions that have joined the pause and are not stored yet; guarded by claimBatcher.mu
+	unstored int // how many job completions that this pause has delayed are not stored yet; guarded by claimBatcher.mu
 }
 
-// beforeClaim forgets which limits were freed, because the coming claim sees their current state.
+// beforeClaim forgets which concurrency limits and order keys finished jobs have freed, because the coming claim reads
+// their current state.
 func (b *claimBatcher) beforeClaim() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	clear(b.freed)
 }
 
-// planPause decides whether the worker pauses after a claim, and begins that pause. took is how long the claim lasted.
-// The pause is nil if the worker should claim again at once.
+// planPause decides whether the worker waits after a claim so that the next one gets a larger batch, and begins that
+// pause. took is how long the claim lasted. The pause is nil if the worker should claim again at once.
 func (r *run) planPause(tasks []*task, report *jobhost.Report, took time.Duration) (_ *pause, length time.Duration) {
 	if report == nil || len(tasks) == 0 {
 		return nil, 0
@@ -74,7 +76,8 @@ func (r *run) planPause(tasks []*task, report *jobhost.Report, took time.Duratio
 	return r.batcher.begin(report.Full, r.pace.hasPaid), length
 }
 
-// hasFullKind reports whether a claimed job belongs to a kind or a named limit that the claim has found full.
+// hasFullKind reports whether a claimed job falls under a limit that, by the store's report on the claim, keeps due
+// jobs waiting: the concurrency limit of its kind, or a named limit, which several kinds can share.
 func hasFullKind(tasks []*task, report *jobhost.Report) bool {
 	for _, t := range tasks {
 		if report.Full[t.kindLimit()] || (t.hasNamedLimits() && report.Full[jobhost.NamedLimits]) {
@@ -84,8 +87,8 @@ func hasFullKind(tasks []*task, report *jobhost.Report) bool {
 	return false
 }
 
-// begin starts a pause. It returns nil instead if one of the full limits has been freed since the claim began, because
-// another job may be claimable now.
+// begin starts the worker's pause between two claims. full has the limits and order keys that keep due jobs waiting. If
+// one of them has been freed since the last claim began, begin returns nil, because a job may be claimable now.
 func (b *claimBatcher) begin(full map[jobhost.Limit]bool, holdsCompletions bool) *pause {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -98,8 +101,9 @@ func (b *claimBatcher) begin(full map[jobhost.Limit]bool, holdsCompletions bool)
 	return b.pause
 }
 
-// awaitPause sleeps until a pause is over, and then waits for its completions to be stored. That second wait lasts at
-// most as long as the longest pause, so that a slow commit doesn't hold up the next claim.
+// awaitPause sleeps until the worker's pause between two claims is over, and then waits until the job completions that
+// the pause has delayed are stored. That second wait lasts at most as long as the longest pause, so that a slow commit
+// doesn't hold up the next claim.
 func (r *run) awaitPause(ctx context.Context, p *pause, length time.Duration, hurry <-chan struct{}) {
 	due, stopTimer := timer.Start(length)
 	defer stopTimer()
@@ -122,7 +126,7 @@ func (r *run) awaitPause(ctx context.Context, p *pause, length time.Duration, hu
 	}
 }
 
-// end ends the current pause, which sends its waiting completions to the store.
+// end ends the worker's pause between two claims, which lets the delayed job completions go to the store.
 func (b *claimBatcher) end() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -133,8 +137,8 @@ func (b *claimBatcher) end() {
 	b.pause = nil
 }
 
-// settleBatched stores the task's outcome with [task.settle]. In a busy worker, a plain completion first waits for
-// other completions, so that they share a commit.
+// settleBatched stores the outcome of a job attempt with [task.settle]. In a busy worker, a successful job may first
+// wait for other jobs to succeed, so that their completions share a commit.
 func (t *task) settleBatched(out outcome) error {
 	var joined *pause
 	switch {
@@ -151,14 +155,16 @@ func (t *task) settleBatched(out outcome) error {
 	return t.settle(out)
 }
 
-// canWait reports whether an outcome is a plain completion, which may wait for a batch.
+// canWait reports whether storing an attempt's outcome may be delayed, to share a commit with other jobs. That is so
+// only for a success, and only if the delay can't hold up another job or make a crash more costly.
 func (t *task) canWait(out outcome) bool {
 	isCompletion := out.err == nil && t.jobState.get() == jobLeased
 	return isCompletion && !t.isFragile && t.OrderKey == "" && !jobstep.IsFlow(t.Trigger)
 }
 
-// join adds a task's completion to the current pause, and returns that pause. It returns nil if the completion must be
-// stored at once: no pause holds completions, or other jobs wait for the task's limit.
+// join adds a job's completion to those that are stored when the worker's current pause ends, and returns that pause.
+// It returns nil if the completion must be stored at once: the worker is not in a pause that delays completions, or due
+// jobs wait for a slot in one of this job's limits.
 func (b *claimBatcher) join(t *task) *pause {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -169,8 +175,8 @@ func (b *claimBatcher) join(t *task) *pause {
 	return b.pause
 }
 
-// afterSettle records that a task's outcome is stored, which frees the job's limits and its order key. Call it for each
-// outcome. joined is the result of [claimBatcher.join], or nil.
+// afterSettle records that the outcome of a job attempt is stored, which frees the job's order key and its slots in
+// concurrency limits. Call it for each outcome. joined is the pause that delayed the outcome, or nil.
 func (b *claimBatcher) afterSettle(t *task, joined *pause) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -189,8 +195,8 @@ func (b *claimBatcher) afterSettle(t *task, joined *pause) {
 	}
 }
 
-// markFreed records that a limit has a free slot, and cuts the current pause short if that limit was full. The caller
-// holds b.mu.
+// markFreed records that a finished job has freed an order key, or a slot in a concurrency limit. If due jobs wait for
+// that, markFreed ends the worker's pause between two claims early. The caller holds b.mu.
 func (b *claimBatcher) markFreed(limit jobhost.Limit) {
 	if b.freed == nil {
 		b.freed = map[jobhost.Limit]bool{}
@@ -209,35 +215,36 @@ func (t *task) kindLimit() jobhost.Limit { return jobhost.Limit{Scope: t.Scope, 
 func (t *task) hasNamedLimits() bool { return len(t.options[t.Trigger].Limits) > 0 }
 
 const (
-	// maxPause is the longest pause between two claims. With the transactions around it, a round takes about 50 ms.
+	// maxPause is the longest time that a busy worker waits between two claims to batch jobs. With the transactions
+	// that claim and complete the jobs, one cycle takes about 50 ms.
 	maxPause = 42 * time.Millisecond
 
-	minSample = 32    // how many claims must follow each other closely before a worker tries a pause
-	maxSample = 1_024 // what that number can grow to after pauses that have gained nothing
-	minAges   = 8     // how many job ages a sample needs for an estimate of the usual age
+	minSample = 32    // how many claims must follow each other closely before a worker tries pausing between claims
+	maxSample = 1_024 // the cap on the number of claims before a trial pause, which doubles after useless pauses
+	minAges   = 8     // how many measurements a worker needs to estimate the usual time from due to claimed
 
-	ageLifetime = 64 // the number of pauses after which a high usual age is measured again
+	ageLifetime = 64 // after this many pauses between claims, a high usual time from due to claimed is measured again
 )
 
 // A pace decides how long a worker pauses after a claim, so that the next claim gets several jobs. It can be removed if
 // a claim ever costs the database no more than its jobs do.
 //
-// A pause pays off only if jobs keep arriving during it. If the senders wait for the worker, as in a chain of jobs, it
-// only slows them down. Both sorts of load look alike until the worker pauses. So it tries a pause, and checks what has
-// arrived.
+// A pause pays off only if jobs keep arriving during it. If the code that enqueues jobs waits for the worker, as in a
+// chain of jobs, a pause only slows that code down. Both sorts of load look alike until the worker pauses. So the
+// worker tries a pause, and checks which jobs have arrived.
 //
 // # Steps
 //
-//  1. Without pausing, the worker samples a number of claims. If they have followed each other closely, it tries a
-//     pause that is a few times their average gap.
+//  1. Without pausing, the worker measures the timing of a number of claims, called the sample. If those claims have
+//     followed each other closely, it tries a pause that is a few times their average gap.
 //  2. The claims after a pause get the jobs that were enqueued during it. If a job has arrived in its second half, the
 //     pause has paid off, and the next one is twice as long, up to the maximum.
-//  3. Otherwise the pause was in vain, and the worker goes back to step 1 with a sample that is twice as large, so that
-//     a chain is rarely held up. Once pauses of the maximum length have paid off, that takes two misses in a row, since
-//     one can be chance.
+//  3. Otherwise the pause was useless, and the worker goes back to step 1 with a sample that is twice as large, so that
+//     a chain of jobs is rarely held up. Once pauses of the maximum length have paid off, going back takes two useless
+//     pauses in a row, since one can be chance.
 //  4. A job that arrives just after the pause proves nothing. Another worker may have taken the earlier jobs, or the
-//     sender may have waited for a completion. So the pauses go on, but they hold completions only after a pause that
-//     has paid off. A sender that waits then sends early in the pause, which leads to step 3.
+//     producer may have waited for a completion. So the pauses go on, but they delay completions only after a pause
+//     that has paid off. A producer that waits for completions then enqueues early in the pause, which leads to step 3.
 //  5. A claim that had to wait long for jobs shows that the load is over, and also leads to step 1.
 //
 // A job becomes visible only when its transaction commits, which can be long after its RecordedAt. So step 1 also
@@ -248,37 +255,39 @@ const (
 // Only the goroutine that claims uses a pace. Its times are by the store's clock, except for ownBegan.
 type pace struct {
 	maxLength time.Duration
-	length    time.Duration // the length of the next pause; 0 while the worker samples
-	hasPaid   bool          // jobs kept arriving during the last pause, so the next one may hold completions
+	length    time.Duration // how long the next pause between claims lasts; 0 while the worker only times its claims
+	hasPaid   bool          // jobs kept arriving during the last pause, so the next pause may delay job completions
 
-	sampleSize  int             // how many claims the sample needs
-	sampled     int             // how many claims the sample has so far
-	sampleBegan time.Time       // when the sample began, by the store's clock
-	ownBegan    time.Time       // when the sample began, by this process's clock
-	ages        []time.Duration // the age of the youngest new job in each sampled claim that left no backlog
-	usualAge    time.Duration   // the lower quartile of ages
+	sampleSize  int             // how many claims the worker must time before it tries pausing between claims
+	sampled     int             // how many claims the worker has timed so far, towards sampleSize
+	sampleBegan time.Time       // when the worker began to time its claims, by the store's clock
+	ownBegan    time.Time       // when the worker began to time its claims, by this process's clock
+	ages        []time.Duration // per timed claim that left no backlog, how long its newest job had been due
+	usualAge    time.Duration   // how long a job has usually been due when it is claimed: the lower quartile of ages
 
 	lastClaim time.Time
-	review    *pauseReview // the arrivals during the last full pause; nil once that pause is judged
-	misses    int          // how many pauses of the maximum length were in vain in a row
-	verdicts  int          // how many pauses were judged since the sample
+	review    *pauseReview // when jobs arrived in the last pause that ran to its end; nil once that is evaluated
+	misses    int          // how many consecutive pauses of the maximum length had no job arrive in their second half
+	verdicts  int          // how many pauses between claims were evaluated since the worker began pausing
 }
 
-// A pauseReview records when jobs arrived during one pause, so that the [pace] can judge whether the pause paid off.
+// A pauseReview records when jobs became due during one of a worker's pauses between claims. A pause is useful for
+// batching only if jobs keep arriving until its end.
 type pauseReview struct {
 	began, ended time.Time // the times of the claims before and after the pause
 	due          time.Time // the earliest time at which the pause can have ended
-	lastArrival  time.Time // the latest arrival of a job up to ended
-	lastInPause  time.Time // the latest arrival of a job before due
+	lastArrival  time.Time // when the latest job became due, up to the first claim after the pause
+	lastInPause  time.Time // when the latest job became due before the pause's earliest possible end
 }
 
-// newPace returns a pace whose pauses stay far below the lease, so that no job needs a renewal because of a pause.
+// newPace returns the controller of a worker's pauses between claims. A pause lasts at most a tenth of the lease, so
+// that no job needs a lease renewal because of a pause.
 func newPace(lease time.Duration) pace {
 	return pace{maxLength: min(maxPause, lease/10), sampleSize: minSample}
 }
 
-// afterClaim updates the pace with a claim that has returned jobs, and returns how long to pause now. took is how long
-// the claim lasted. isCut says that it may have left due jobs behind.
+// afterClaim records the timing of a claim that has returned jobs, and returns how long the worker should pause before
+// its next claim. took is how long the claim lasted. isCut says that the claim may have left due jobs behind.
 func (p *pace) afterClaim(tasks []*task, report *jobhost.Report, took time.Duration, isCut bool) time.Duration {
 	switch {
 	case took > 2*p.maxLength:
@@ -287,7 +296,7 @@ func (p *pace) afterClaim(tasks []*task, report *jobhost.Report, took time.Durat
 		p.sample(tasks, report.Now, isCut)
 	case p.review != nil:
 		p.review.add(tasks, report.Now)
-		if !isCut { // otherwise the latest arrivals are still in the queue
+		if !isCut { // otherwise the jobs that arrived last during the pause are still in the queue
 			p.judge()
 		}
 	}
@@ -295,20 +304,21 @@ func (p *pace) afterClaim(tasks []*task, report *jobhost.Report, took time.Durat
 	return p.length
 }
 
-// afterWholePause starts the review of a pause that has run to its end. A pause that was cut short is not judged.
+// afterWholePause is called when a worker's pause between claims has run to its end. It starts recording when jobs
+// arrived during that pause, which decides the length of the next one. A pause that ended early is not evaluated.
 func (p *pace) afterWholePause() {
 	if p.review == nil {
 		p.review = &pauseReview{began: p.lastClaim, due: p.lastClaim.Add(p.length)}
 	}
 }
 
-// restart stops pausing, and begins a new sample.
+// restart makes the worker stop pausing between claims, and measure again how closely its claims follow each other.
 func (p *pace) restart() {
 	*p = pace{maxLength: p.maxLength, sampleSize: p.sampleSize}
 }
 
-// sample adds a claim to the sample. If that completes the sample, and its claims have followed each other closely, it
-// sets the length of the first pause.
+// sample records the timing of a claim while the worker does not pause between claims. Once sampleSize claims are
+// recorded, and if they have followed each other closely, it sets the length of the first pause.
 func (p *pace) sample(tasks []*task, now time.Time, isCut bool) {
 	if p.sampled == 0 {
 		p.sampleBegan = now
@@ -328,7 +338,8 @@ func (p *pace) sample(tasks []*task, now time.Time, isCut bool) {
 	if haveClocksMoved && len(p.ages) >= minAges && gap <= p.maxLength/2 {
 		slices.Sort(p.ages)
 		p.usualAge = p.ages[len(p.ages)/4]
-		// The pause must be at least the usual age, or the scatter of the ages would hide its effect.
+		// The pause must be at least the usual time from a job's due time to its claim. Otherwise the variation of that
+		// time would hide whether jobs arrive during the pause.
 		p.length = min(max(4*gap, p.usualAge, p.maxLength/4), p.maxLength)
 	}
 }
@@ -344,8 +355,9 @@ func lastArrival(tasks []*task) (last time.Time, isNew bool) {
 	return last, isNew
 }
 
-// judge ends the review of a pause. It doubles the next pause if jobs kept arriving, and otherwise goes back to
-// sampling: see steps 2 to 4 of [pace].
+// judge evaluates the worker's last pause between claims. If jobs kept arriving, it doubles the next pause, up to the
+// maximum. Otherwise the worker stops pausing and measures its load again, though it tolerates one useless pause of the
+// maximum length: see steps 2 to 4 of [pace].
 func (p *pace) judge() {
 	verdict := p.review.verdict(p.length, p.usualAge)
 	p.review = nil
@@ -370,7 +382,8 @@ func (p *pace) judge() {
 	}
 }
 
-// add records the arrival times of the jobs that a claim after the pause has returned.
+// add records when the jobs of a claim became due. Call it for the claims that follow the worker's pause, which return
+// the jobs that were enqueued during that pause.
 func (r *pauseReview) add(tasks []*task, now time.Time) {
 	if r.ended.IsZero() {
 		r.ended = now
@@ -386,13 +399,14 @@ func (r *pauseReview) add(tasks []*task, now time.Time) {
 	}
 }
 
-// A pauseVerdict says whether jobs have kept coming during a pause.
+// A pauseVerdict says whether jobs kept arriving while a worker paused between two claims, and so whether pausing helps
+// to batch jobs.
 type pauseVerdict uint8
 
 const (
-	inVain   pauseVerdict = iota // no job arrived in the second half of the pause, or just after it
-	unproven                     // a job arrived just after the pause, but none in its second half
-	paid                         // a job arrived in the second half of the pause
+	inVain   pauseVerdict = iota // no job arrived in the second half of the worker's pause, or just after the pause
+	unproven                     // a job arrived just after the worker's pause, but none in its second half
+	paid                         // a job arrived in the second half of the worker's pause, so pausing batches jobs
 )
 
 func (r *pauseReview) verdict(length, usualAge time.Duration) pauseVerdict {
@@ -415,30 +429,32 @@ func (t *task) arrival() (at time.Time, isNew bool) {
 	return t.RecordedAt, t.Epoch == 1
 }
 
-// An intakeBatcher lets the jobs of an [intake] share the commits of their completions, as a [claimBatcher] does for
-// claimed jobs. It has a timer of its own, because no claim marks the end of a round. It is safe for concurrent use.
+// An intakeBatcher batches the completions of jobs that were leased to the worker when they were enqueued, as a
+// [claimBatcher] does for claimed jobs. The completions that arrive in one period, called a round, share a commit. A
+// timer ends each round, because these jobs have no claim that could end it. It is safe for concurrent use.
 //
 // After a streak of completions that follow each other closely, the next ones wait for the end of a round. Rounds go on
-// as long as completions still arrive in their second half. Otherwise the load is over, or the senders are waiting for
-// these completions. Batching then stops, and only a streak that is twice as long starts it again.
+// as long as completions still arrive in their second half. Otherwise the load is over, or the producers of the jobs
+// are waiting for these completions. Batching then stops, and only a streak that is twice as long starts it again.
 type intakeBatcher struct {
-	length time.Duration // how long a round lasts
+	length time.Duration // how long each batch collects job completions
 
 	mu          sync.Mutex
-	round       chan struct{} // is closed when the current round ends; nil between rounds
+	round       chan struct{} // closed when the current batch of completions can be stored; nil if none is open
 	roundBegan  time.Time
-	last        time.Time // when the latest completion arrived
-	streak      int       // how many completions have followed each other closely
+	last        time.Time // when the latest job completion arrived
+	streak      int       // how many job completions have followed each other closely
 	streakBegan time.Time
-	needed      int  // how long the streak must be to begin a round
-	hasPaid     bool // completions arrived in the second half of the last round
+	needed      int  // how many job completions must follow each other closely before batching begins
+	hasPaid     bool // job completions still arrived in the second half of the last batch's period
 }
 
 func newIntakeBatcher(length time.Duration) intakeBatcher {
 	return intakeBatcher{length: length, needed: minSample}
 }
 
-// await blocks a completion until the current round ends or the worker stops. Without a round, it returns at once.
+// await delays a job's completion until the current batch of completions is due to be stored, or the worker stops. If
+// completions are not being batched, it returns at once.
 func (b *intakeBatcher) await(stopping <-chan struct{}) {
 	if round := b.join(); round != nil {
 		select {
@@ -448,8 +464,8 @@ func (b *intakeBatcher) await(stopping <-chan struct{}) {
 	}
 }
 
-// join counts a completion, and begins a round if the streak is long enough. It returns a channel that is closed at the
-// end of the round, or nil if the completion should be stored at once.
+// join counts a job's completion, and opens a batch if enough completions have followed each other closely. It returns
+// a channel that is closed when the batch can be stored, or nil if the completion should be stored at once.
 func (b *intakeBatcher) join() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -473,15 +489,16 @@ func (b *intakeBatcher) join() <-chan struct{} {
 	return b.round
 }
 
-// isStream reports whether jobs keep arriving although their completions are held back. That shows that the senders
-// don't wait for their jobs.
+// isStream reports whether jobs keep arriving although the worker delays their completions for batching. That shows
+// that the code which enqueues the jobs doesn't wait for them to complete.
 func (b *intakeBatcher) isStream() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.hasPaid && time.Since(b.last) < b.length
 }
 
-// endRound releases the completions of the current round, and decides whether batching goes on.
+// endRound lets the current batch of job completions go to the store. Batching goes on only if completions still
+// arrived in the second half of the batch's period.
 func (b *intakeBatcher) endRound() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

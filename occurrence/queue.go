@@ -15,7 +15,8 @@ import (
 	"github.com/countersign/countersign/internal/valid"
 )
 
-// Queue is what producers and workers need. Every backend implements it.
+// Queue has the database operations that enqueue, claim, finish and read jobs. Every backend implements it. In its
+// names, an occurrence is a job, and a trigger is a job kind.
 //
 // In every request, the zero scope is [countersign.DefaultScope].
 //
@@ -24,89 +25,97 @@ import (
 // [*countersign.LimitError]. Package [github.com/countersign/countersign/store] describes the errors of
 // the database. After an [*UnknownOutcomeError], send the same request again.
 type Queue interface {
-	// RecordOccurrences adds occurrences to the queue. Each record has its own result: if one is refused,
-	// the others are still recorded. They are durable when the method returns, or, in a transaction, after
+	// RecordOccurrences enqueues jobs. Each record of the request describes one job, and has its own result: if one is
+	// refused, the others are still enqueued. The jobs are durable when the method returns, or, in a transaction, after
 	// its commit. A request without records does nothing.
 	RecordOccurrences(ctx context.Context, req RecordOccurrences) ([]Recorded, error)
 
-	// ClaimOccurrences leases due occurrences to a worker, ordered by priority and then by the time of
-	// recording. Each trigger has a limit of concurrent leases, by default one. An occurrence that has no
-	// attempts left is quarantined and not returned. Within a priority, the queues of the scope take
-	// turns, and a postponed occurrence counts as recorded when it became due again. A claim can return
-	// fewer than Max although more are due.
+	// ClaimOccurrences leases due jobs to a worker, ordered by priority and then by the time of enqueueing. Each job
+	// kind has a limit of concurrent leases, by default one. A job that has no attempts left is not returned, but
+	// quarantined: set aside for an operator. Within a priority, the queues of the request's scope are served
+	// round-robin, and a postponed job counts as enqueued when it became due again. A claim can return fewer than Max
+	// jobs although more are due.
 	ClaimOccurrences(ctx context.Context, req ClaimOccurrences) ([]Claimed, error)
 
-	// RenewLease extends a lease. You can also renew a lease that has ended, until another worker claims the
-	// occurrence, or another job gets its slot in a [Limit]. After that, the error is a [*LeaseLostError]. The same
+	// RenewLease extends a job's lease. You can also renew a lease that has expired, until another worker claims the
+	// job, or another job gets this job's slot in a [Limit]. After that, the error is a [*LeaseLostError]. The same
 	// rule applies to CompleteOccurrence, FailOccurrence and ReleaseOccurrence.
 	RenewLease(ctx context.Context, req RenewLease) (Settled, error)
 
-	// CompleteOccurrence marks the occurrence as completed. If it was already completed under this lease, Already is
-	// set.
+	// CompleteOccurrence marks a leased job as completed. If the job was already completed under this lease, the result
+	// has Already set.
 	CompleteOccurrence(ctx context.Context, req CompleteOccurrence) (Settled, error)
 
-	// FailOccurrence says that the attempt has failed. The occurrence waits before it is tried
-	// again. After the last attempt it is quarantined.
+	// FailOccurrence records that an attempt at a leased job has failed. The job waits before it is tried again. After
+	// its last attempt it is quarantined: set aside for an operator.
 	FailOccurrence(ctx context.Context, req FailOccurrence) (Settled, error)
 
-	// ReleaseOccurrence returns an occurrence to the queue, and the attempt does not count. A second call with the same
-	// lease gets a [*LeaseLostError].
+	// ReleaseOccurrence returns a leased job to the queue, and the attempt does not count against the job's attempt
+	// limit. A second call with the same lease gets a [*LeaseLostError].
 	ReleaseOccurrence(ctx context.Context, req ReleaseOccurrence) (Settled, error)
 
-	// ReadOccurrence returns an occurrence with the receipts of its effects. If there is none with
+	// ReadOccurrence returns a job with its receipts, the stored results of its side effects. If there is no job with
 	// this id, the error is an [*UnknownOccurrenceError].
 	ReadOccurrence(ctx context.Context, req ReadOccurrence) (Occurrence, error)
 }
 
-// Settled is the state of an occurrence after a request has changed it.
+// Settled is the state of a job after a request has renewed its lease, or has completed, failed or released it.
 type Settled struct {
 	State      State
-	Already    bool      // the same request has succeeded before, under this lease
-	LeaseUntil time.Time // when the lease ends, if the state is InProgress
-	DueAt      time.Time // when the occurrence can be claimed again, if the state is Waiting
-	// Settlement tells whether the transaction has committed. It is nil if the change is already
+	Already    bool      // the request was a repeat: it has succeeded before, under the same lease
+	LeaseUntil time.Time // when the job's lease ends, if the state is InProgress
+	DueAt      time.Time // when the job can be claimed again, if the state is Waiting
+	// Settlement tells whether the transaction that changed the job has committed. It is nil if the change is already
 	// durable.
 	Settlement *countersign.Settlement
 }
 
-// ClaimOccurrences is the request of [Queue.ClaimOccurrences].
+// ClaimOccurrences asks to lease due jobs to a worker. It is the request of [Queue.ClaimOccurrences].
 type ClaimOccurrences struct {
-	// Scope is the queue. With an event store only, it is all queues of that event store.
+	// Scope is the queue to claim from. If only its EventStore is set, the claim covers all queues under that name.
 	Scope    countersign.Scope
 	Worker   string        // the worker's name, which must be unique for each start of a worker
-	Max      int           // how many occurrences to lease, at most MaxClaims; 0 is 1
-	Lease    time.Duration // how long the leases last, cut to MaxLease; 0 is DefaultLease
+	Max      int           // how many jobs to lease, at most MaxClaims; 0 is 1
+	Lease    time.Duration // how long the leases last, capped at MaxLease; 0 is DefaultLease
 	Triggers []string      // the job kinds to claim; empty means all
 	// Wait is how long to wait if there is nothing to claim. 0 returns at once.
 	Wait time.Duration
 
-	// Definitions has the settings that the worker's code gives to some triggers, in each queue of the scope.
+	// Definitions has, by job kind, the attempt, concurrency and rate limits that the worker's code sets. They apply in
+	// each queue of Scope.
 	Definitions map[string]Definition `json:",omitzero"`
 
-	// Limits has the named limits that the worker's code gives to some triggers, in the whole event store. An empty
-	// list says that a trigger has none. The store keeps them, and they bind all claims, also those that bring none.
+	// Limits has, by job kind, the named concurrency and rate limits that the worker's code sets. They apply in all
+	// queues of Scope.EventStore. An empty list says that a kind has none. The store keeps the limits, and they bind
+	// all claims, also claims that send no limits.
 	//
-	// If workers differ, the one that has begun to claim last decides. Once nobody has claimed with its limits for a
-	// minute, and the last such worker runs no job, those of the others hold again.
+	// If workers send different limits, those of the worker that began claiming last apply. Once nobody has claimed
+	// with those limits for a minute, and the last worker that did runs no job, the other workers' limits apply again.
 	Limits map[string][]LimitDefinition `json:",omitzero"`
 
-	// The other fields are set by workers and servers. A wrapper must pass them on, and an adapter may ignore them.
+	// The fields below are set by the library's workers and servers. A wrapper around a store must pass them on, and a
+	// third-party implementation of [Queue] may ignore them.
 
-	// Link connects the claim with the other jobs of its worker's process. Suspect jobs then run apart, and the worker
-	// learns of cancellations, of backlogs, and of the leases of a claim whose answer was lost.
+	// Link lets the store and the claiming worker exchange in-process information. The store then keeps jobs that may
+	// have crashed a process from running together. The worker learns of cancelled jobs, of due jobs that are left, and
+	// of the leases of a claim whose reply was lost.
 	Link *jobhost.Link `json:"-"`
 
-	// Logger gets a line for each job that the claim quarantines, and for limits that don't work as intended.
+	// Logger gets a log line for each job that the claim quarantines, and for concurrency or rate limits that don't
+	// work as intended.
 	Logger *slog.Logger `json:"-"`
 
-	// Remote has the terms of a claim that a server makes for a worker in another process. It is nil otherwise.
+	// Remote has the extra options, such as a size limit, of a claim that a server makes for a worker in another
+	// process. It is nil for other claims.
 	Remote *jobhost.RemoteClaim `json:"-"`
 
-	// WithinQueue says that the remote worker lacks the scope of the whole event store. Limits then changes nothing,
-	// and the store refuses the claim if a trigger lacks one of them.
+	// WithinQueue says that the remote worker is not authorised for all queues of Scope.EventStore, which share the
+	// named limits. The field Limits then changes no stored limit, and the store refuses the claim if a job kind lacks
+	// one of the limits that the request lists for it.
 	WithinQueue guarded.Flag `json:"-"`
 
-	// HasBegun says that the remote worker has claimed with these Limits before, perhaps at another server.
+	// HasBegun says that the remote worker has claimed with the same Limits before, perhaps at another server. When
+	// workers send different limits, those of the worker that began claiming last apply.
 	HasBegun bool `json:"-"`
 }
 
@@ -142,15 +151,16 @@ func (r ClaimOccurrences) Check() error {
 	return checkLease(r.Lease)
 }
 
-// RenewLease is the request of [Queue.RenewLease].
+// RenewLease asks to extend the lease of a job. It is the request of [Queue.RenewLease].
 type RenewLease struct {
 	Scope  countersign.Scope
 	Lease  Lease
-	Length time.Duration // how long the lease lasts from now, cut to MaxLease; 0 is DefaultLease
+	Length time.Duration // how long the lease lasts from now, capped at MaxLease; 0 is DefaultLease
 
-	// Overdue says that the handler has outlasted its timeout, and still runs. The job gets that as its LastError, and
-	// counts as failing since its claim, so that alerts see it. Its lease and its attempts stay, and it can still be
-	// completed. Python and Node workers set it. A store without FailingSince can ignore it.
+	// Overdue says that the job's handler has outlasted its timeout, and still runs. The store records the overrun as
+	// the job's LastError, and counts the job as failing since its claim, so that alerts see it. The job keeps its
+	// lease and its attempts, and can still be completed. Python and Node workers set the field. A store that doesn't
+	// keep [Occurrence].FailingSince can ignore it.
 	Overdue bool
 }
 
@@ -162,38 +172,39 @@ func (r RenewLease) Check() error {
 	return r.Lease.check(r.Scope)
 }
 
-// CompleteOccurrence is the request of [Queue.CompleteOccurrence].
+// CompleteOccurrence asks to mark a leased job as completed. It is the request of [Queue.CompleteOccurrence].
 type CompleteOccurrence struct {
 	Scope countersign.Scope
 	Lease Lease
 
-	// ClosesGivenUp also cancels the quarantined occurrence for which this one compensates, if there is one: see
-	// [JobOptions].
+	// ClosesGivenUp is for a job that compensates for a quarantined job, one that has failed for good. The completion
+	// then also cancels the quarantined job, if there is one: see [JobOptions].CloseAfterGiveUp.
 	ClosesGivenUp bool `json:",omitzero"`
 
-	// Burst is set by a server for completions that it begins together, so that they share a commit.
+	// Burst groups the completion requests that a server sends at the same time, so that they share a commit.
 	Burst *runner.Burst `json:"-"`
 }
 
 // Check returns the first error in the request.
 func (r CompleteOccurrence) Check() error { return r.Lease.check(r.Scope) }
 
-// FailOccurrence is the request of [Queue.FailOccurrence].
+// FailOccurrence asks to record a failed attempt at a leased job. It is the request of [Queue.FailOccurrence].
 type FailOccurrence struct {
 	Scope countersign.Scope
 	Lease Lease
 	Error string // what went wrong; a text longer than MaxErrorBytes loses its middle
-	Never bool   // quarantines the job now, because another attempt can't help
+	Never bool   // stops the retries and quarantines the job now, because another attempt can't help
 
 	// Delay is the time until the next attempt. 0 is [FirstRetry], doubled with each attempt up to [LongestRetry].
 	Delay time.Duration `json:",omitzero"`
 
-	// Hold says that the worker's code is at fault, and not the job: see [Occurrence].HeldSince. The attempt does not
-	// count. The job waits as long as it has been held so far, at least [FirstRetry] and at most [LongestRetry].
+	// Hold says that the worker's code is at fault, and not the job, so the job waits for a fixed deployment: see
+	// [Occurrence].HeldSince. The attempt does not count. The next attempt comes after as long as the job has been held
+	// so far, at least [FirstRetry] and at most [LongestRetry].
 	Hold bool `json:",omitzero"`
 
-	// Discard cancels the job instead of quarantining it: see [Discard]. It requires Never. A flow is held all the
-	// same.
+	// Discard cancels the job, instead of quarantining it for an operator: see [Discard]. It requires Never. A
+	// workflow's job is not cancelled, but waits as with Hold.
 	Discard bool `json:",omitzero"`
 }
 
@@ -211,32 +222,33 @@ func (r FailOccurrence) Check() error {
 	return r.Lease.check(r.Scope)
 }
 
-// ReleaseOccurrence is the request of [Queue.ReleaseOccurrence].
+// ReleaseOccurrence asks to return a leased job to its queue. It is the request of [Queue.ReleaseOccurrence].
 type ReleaseOccurrence struct {
 	Scope countersign.Scope
 	Lease Lease
-	// Delay is how long the occurrence waits before it can be claimed again. After MaxPostponements
-	// releases with a delay, each further one counts as a failed attempt. A release without a delay never
-	// counts.
+	// Delay is how long the job waits before it can be claimed again. After MaxPostponements releases with a delay,
+	// each further one counts as a failed attempt. A release without a delay never counts.
 	Delay time.Duration
-	// Until is when the occurrence can be claimed again, by the store's clock. It is an alternative to Delay, and such
-	// a release never counts as a failed attempt.
+	// Until is when the job can be claimed again, by the store's clock. It is an alternative to Delay, and a release
+	// with Until never counts as a failed attempt.
 	Until time.Time `json:",omitzero"`
 
-	// Uncounted keeps a release with a Delay from counting towards MaxPostponements: see [Snooze]. With a Delay of
-	// exactly one microsecond, the job only goes behind the due ones, and stays failing if it was.
+	// Uncounted keeps a release with a Delay from counting towards MaxPostponements, after which such releases are
+	// failed attempts: see [Snooze]. With a Delay of exactly one microsecond, the job only moves behind the other due
+	// jobs, and keeps its FailingSince.
 	Uncounted bool `json:",omitzero"`
 
-	// Throttles names a limit that pauses for Delay, but at most for [MaxThrottle]: see [Limit.Throttled]. A name that
-	// no worker has defined pauses nothing.
+	// Throttles names a [Limit] whose jobs must not start for Delay, but at most for [MaxThrottle]: see
+	// [Limit.Throttled]. A name that no worker has defined pauses nothing.
 	Throttles string `json:",omitzero"`
 
-	// WithinQueue is set by a server for a caller that lacks the scope of the whole event store. The store then refuses
-	// to pause a limit that is not per key.
+	// WithinQueue is set by a server for a caller that is not authorised for all queues of Scope.EventStore. The store
+	// then refuses Throttles for a limit that doesn't count per key, because all those queues share such a limit.
 	WithinQueue guarded.Flag `json:"-"`
 
-	// Setback is set by a worker or a consumer that gives the job back after a failure or an outage, or with an effect
-	// in doubt. That changes what operators see of the job, and can change its position, but never its attempts.
+	// Setback is set by a worker or a consumer that releases the job after a failure or a store outage, or because the
+	// outcome of an external call is unknown. It changes the status that operators see, and can change the job's
+	// position in the queue, but never its number of attempts.
 	Setback jobwait.Setback `json:"-"`
 }
 
@@ -260,12 +272,14 @@ func (r ReleaseOccurrence) Check() error {
 	return r.Lease.check(r.Scope)
 }
 
-// ReadOccurrence is the request of [Queue.ReadOccurrence].
+// ReadOccurrence asks for one job by its id. It is the request of [Queue.ReadOccurrence].
 type ReadOccurrence struct {
 	Scope countersign.Scope
 	ID    string
 
-	OnlyCurrentRound bool `json:"-"` // lets the store leave out the receipts of a flow's ended rounds
+	// OnlyCurrentRound lets the store leave out the step results that a workflow stored before it last continued as
+	// new.
+	OnlyCurrentRound bool `json:"-"`
 }
 
 // Check returns the first error in the request.

@@ -23,8 +23,8 @@ import (
 // Enqueueing a job takes these steps:
 //
 //  1. [Job.Record] encodes the payload, picks the queue, and builds a [Record]. A job without an ID gets a random one.
-//  2. A [Client] sends the record to [Queue.RecordOccurrences] of the store, or of the caller's transaction.
-//  3. The store validates it with [Record.Check], and inserts the job unless its [ID] exists already.
+//  2. A [Client] sends that Record to [Queue.RecordOccurrences] of the store, or of the caller's transaction.
+//  3. The store validates the Record with [Record.Check], and inserts the job unless its [ID] exists already.
 //  4. If the store doesn't know the job kind yet, Job.Record registers the kind and sends the record again.
 //
 // A job's id is a hash of its queue, its kind and its idempotency id. So the client can repeat a request after an
@@ -32,40 +32,45 @@ import (
 
 // RecordOptions are the options of [Job.Record]. The zero value enqueues a new job that is due at once.
 type RecordOptions struct {
-	// ID makes the job unique for ever: enqueueing it again changes nothing, even after it has ended. With
-	// another payload, that is an [*IDConflictError]. [Job.Ref] finds the job by this id.
-	// If it is empty, each call enqueues a new job, which retention deletes completely. Such a job gets another
-	// idempotency key if its request is repeated after a restore, even with a UniqueKey. So set ID if it moves money.
+	// ID makes the job unique for ever: enqueueing the same ID again changes nothing, even after the job has ended.
+	// With another payload, the error is an [*IDConflictError]. [Job.Ref] finds the job by this id. If ID is empty,
+	// each call enqueues a new job, which retention deletes completely. Such a job gets another idempotency key if the
+	// call is repeated after a database restore, even with a UniqueKey. So set ID if the job moves money.
 	ID string
 
-	// UniqueKey makes the job unique while it waits for its first attempt: enqueueing another one with this
-	// key changes nothing, whatever its payload and time. The waiting job then begins only after your
-	// transaction has ended, so it sees your rows. Once it has begun, the key is free. If a waiting job
-	// stands in for yours, your ID is not stored. [Job.Find] finds the latest job by this key.
+	// UniqueKey makes the job unique while it waits for its first attempt: enqueueing another job with this key changes
+	// nothing, whatever its payload and time. The waiting job then begins only after your transaction has ended, so it
+	// sees your rows. Once that job has begun, the key is free. If your job is dropped as a duplicate of a waiting job,
+	// your ID is not stored. [Job.Find] finds the latest job by this key.
 	UniqueKey string
-	// UntilEnded keeps the UniqueKey taken while the other job runs or waits for a retry, and while a flow sleeps or is
-	// held. It is free once that job is completed, quarantined or cancelled. A job that has begun may not see your
-	// rows, and one that enqueues its own key is its own duplicate. Set it in all calls for that key. It can't go with
-	// Replace.
+	// UntilEnded keeps the UniqueKey taken while the job that has the key runs or waits for a retry, and while a
+	// workflow sleeps or waits for a fixed deployment. The key is free once that job is completed, quarantined or
+	// cancelled. A job that has begun may not see your rows, and a job that enqueues its own key is its own duplicate.
+	// Set UntilEnded in all calls for that key. It can't be combined with Replace.
 	UntilEnded bool
-	// Replace cancels the waiting job with the UniqueKey, and records this one. With a Delay, that debounces. Without
-	// Delay and At, this job keeps the place of the other one in the queue and in their OrderKey.
+	// Replace cancels the waiting job that has the same UniqueKey, and enqueues the new job. With a Delay, that
+	// debounces. Without Delay and At, the new job keeps the cancelled job's position in the queue, and among the jobs
+	// of their OrderKey.
 	Replace bool
-	// MaxDelay limits the debouncing of Replace: this job is due no later than MaxDelay after the first of the records
-	// that it stands for, by the store's clock. So a steady stream of records can't postpone the work for ever. If that
-	// time has passed already, its priority is raised by one, so that it does not go to the end of a backlog again.
-	// Once a job has begun or was cancelled, the next record starts a new wait. 0 is no limit.
+	// MaxDelay limits the debouncing of Replace: the new job is due no later than MaxDelay after the first job in the
+	// chain of replacements was enqueued, by the store's clock. So a steady stream of replacements can't postpone the
+	// work for ever. If that time has passed already, the new job's priority is raised by one, so that it does not go
+	// to the end of a backlog again. Once a job has begun or was cancelled, the next job starts a new chain. 0 is no
+	// limit.
 	MaxDelay time.Duration
 
 	Delay time.Duration // how long until the job is due, by the store's clock
 	At    time.Time     // when the job is due; an alternative to Delay
 
-	// LimitKey is the job's key in a limit per key, such as the host that it calls: see [LimitOptions]. Within a kind,
-	// a queue and a priority, keys take turns. The default is that of [Job.WithLimitKey].
+	// LimitKey is the key under which a per-key concurrency or rate limit counts the job, such as the host that the job
+	// calls: see [LimitOptions]. Within a job kind, a queue and a priority, keys are served round-robin. The default is
+	// the key that [Job.WithLimitKey] derives from the payload.
 	LimitKey string
 
-	// DataSubject replaces that of the context: see [countersign.WithDataSubject]. A job with a UniqueKey inherits
-	// the context's only if the key names it, and an erasure then waits for the job. Set this to have it cancelled.
+	// DataSubject names the person whose data the job holds, so that erasing that person's data finds the job. It
+	// overrides the context's data subject: see [countersign.WithDataSubject]. A job with a UniqueKey inherits the
+	// context's subject only if the key names that subject, and an erasure then waits for the job. Set DataSubject to
+	// have an erasure cancel the job instead.
 	DataSubject string
 
 	Priority int    // jobs with a higher priority are claimed first: see [Record]
@@ -80,17 +85,17 @@ type Recorder interface {
 	trigger.Store
 }
 
-// Record enqueues a job. In a transaction, workers see it only after the commit. o can be nil. The result's
-// AlreadyRecorded is false if the job is new. If the trigger is not registered, it is registered with a
-// schema that accepts any payload.
+// Record enqueues a job. In a transaction, workers see the job only after the commit. o can be nil. The result's
+// AlreadyRecorded is false if the job is new. If the job kind is not registered, Record registers it with a schema that
+// accepts any payload.
 //
 // If a [Worker] on the same store has a free slot, the job can be stored with its lease, and is then [InProgress] from
 // the beginning: see "When a job starts" in the package's documentation.
 //
-// In a handler's transaction on a server, a job without an ID is checked against the cached schema of its kind. If that
-// or the queue has changed, the handler runs again.
+// In a handler's transaction on a database server, a job without an ID is checked against the cached payload schema of
+// its kind. If that schema or the queue has changed, the handler runs again.
 //
-// The errors are those of [Client.Record]. If you call it again after an [*UnknownOutcomeError], only an ID
+// The errors are those of [Client.Record]. If you call Record again after an [*UnknownOutcomeError], only an ID
 // prevents a second job.
 func (j *Job[Payload]) Record(ctx context.Context, tx Recorder, p Payload, o *RecordOptions) (Recorded, error) {
 	return j.untyped().record(ctx, tx, &p, o)
@@ -172,22 +177,22 @@ func checkQueue(s countersign.Scope) error { return queueOf(s).Check() }
 
 var errNoQueue = &countersign.MalformedError{Field: "queue", Reason: "is nil"}
 
-// repeats is how many times a request is sent again after an unknown outcome.
+// repeats is how many times a request is sent again while it is unknown whether the database has committed it.
 const repeats = 3
 
-// A Client records work in one queue. It is safe for concurrent use.
+// A Client enqueues and reads jobs in one queue. It is safe for concurrent use.
 type Client struct {
 	queue Queue
 	scope countersign.Scope
 }
 
-// NewClient returns a client of a queue. q is a backend, or a transaction of one. The zero scope is
-// [countersign.DefaultScope]. If the scope is malformed, the first call returns the error.
+// NewClient returns a client that enqueues jobs in the queue that scope names. q is a backend, or a transaction of one.
+// The zero scope is [countersign.DefaultScope]. If the scope is malformed, the client's first call returns the error.
 func NewClient(q Queue, scope countersign.Scope) *Client {
 	return &Client{queue: q, scope: queueOf(scope)}
 }
 
-// In returns a client of the same queue that works in a transaction.
+// In returns a client for the same queue that sends its requests in the transaction tx.
 func (c *Client) In(tx Queue) *Client {
 	if c == nil {
 		return &Client{queue: tx}
@@ -195,9 +200,9 @@ func (c *Client) In(tx Queue) *Client {
 	return &Client{queue: tx, scope: c.scope}
 }
 
-// Record adds an occurrence to the queue. If it returns no error, the occurrence is durable. In a
-// transaction, it is durable after the commit. If it was enqueued before, AlreadyRecorded is set. After
-// an [*UnknownOutcomeError], call Record again. The trigger must be registered.
+// Record enqueues a job. If it returns no error, the job is durable. In a transaction, the job is durable after the
+// commit. If the job was enqueued before, the result has AlreadyRecorded set. After an [*UnknownOutcomeError], call
+// Record again. The job kind, r.Trigger, must be registered.
 func (c *Client) Record(ctx context.Context, r Record) (Recorded, error) {
 	all, err := c.RecordAll(ctx, r)
 	if err != nil {
@@ -209,7 +214,8 @@ func (c *Client) Record(ctx context.Context, r Record) (Recorded, error) {
 	return all[0], nil
 }
 
-// RecordAll adds several occurrences to the queue. It does not register a new kind. Check Err of each result.
+// RecordAll enqueues several jobs. It does not register a new job kind. Each job has its own result, so check the Err
+// of each.
 func (c *Client) RecordAll(ctx context.Context, records ...Record) ([]Recorded, error) {
 	if c == nil || c.queue == nil {
 		return nil, errNoQueue
@@ -220,7 +226,8 @@ func (c *Client) RecordAll(ctx context.Context, records ...Record) ([]Recorded, 
 	return c.send(ctx, RecordOccurrences{Scope: c.scope, Records: records})
 }
 
-// send sends a request to the store, and repeats it while its outcome is unknown, up to [repeats] times.
+// send sends a request to enqueue jobs. While it is unknown whether the store has committed the request, send repeats
+// it, up to [repeats] times.
 func (c *Client) send(ctx context.Context, req RecordOccurrences) ([]Recorded, error) {
 	return repeat.WhileUnknown(ctx, repeats, func() ([]Recorded, error) {
 		return c.queue.RecordOccurrences(ctx, req)
@@ -233,7 +240,7 @@ func repeatWhileUnknown(ctx context.Context, send func() error) error {
 }
 
 // registerForAny registers a job kind with a schema that accepts any payload. If another process has registered the
-// kind meanwhile, that schema stays.
+// kind meanwhile, the other process's schema stays.
 func registerForAny(ctx context.Context, s trigger.Store, eventStore, kind string) error {
 	_, err := s.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: eventStore, KeepExisting: true, Triggers: []trigger.Trigger{{ID: kind, Schema: []byte("true")}}})
 	return err
@@ -242,53 +249,56 @@ func registerForAny(ctx context.Context, s trigger.Store, eventStore, kind strin
 // A Record describes one job to enqueue.
 type Record struct {
 	Trigger       string
-	IdempotencyID string // your id: the same trigger and id is the same occurrence
-	Payload       []byte // one JSON value that matches the trigger's schema, at most MaxPayloadBytes
+	IdempotencyID string // your id for the job: the same Trigger (job kind) and id is the same job
+	Payload       []byte // one JSON value that matches the job kind's schema, at most MaxPayloadBytes
 
-	Kind      Kind      // the default is Application
+	Kind      Kind      // the job's origin: Application (the default), or a process's Startup or Shutdown
 	NotBefore time.Time // the earliest time at which the job can be claimed; the default is at once
-	// Priority orders claims: higher ones go first, and the default is 0. Many urgent occurrences can keep all others
-	// waiting.
+	// Priority orders claims: jobs with a higher priority go first, and the default is 0. Many urgent jobs can keep all
+	// others waiting.
 	Priority int
-	// Occurrences with the same trigger and OrderKey are handled one after another, in the order of
-	// recording. Each waits until the one before is completed, quarantined or cancelled. Empty means no
-	// order.
+	// OrderKey makes the jobs with the same kind and key run one after another, in the order of enqueueing. Each job
+	// waits until the one before is completed, quarantined or cancelled. Empty means no order.
 	OrderKey string
 
-	// Delay is an alternative to NotBefore. It counts from the store's time.
+	// Delay is how long until the job can be claimed, by the store's clock. It is an alternative to NotBefore.
 	Delay time.Duration `json:",omitzero"`
 
-	// UniqueKey makes the record a duplicate of another occurrence with the same trigger and key, while
-	// that waits for its first attempt. Then the result has the id of the other one, which does not begin
-	// before this transaction has ended. Empty means no such key.
+	// UniqueKey makes the new job a duplicate of an existing job with the same kind and key, while the existing job
+	// waits for its first attempt. The result then has the id of the existing job, which does not begin before the
+	// enqueueing transaction has ended. Empty means no such key.
 	UniqueKey string `json:",omitzero"`
-	// Replace cancels the waiting occurrence that has the same UniqueKey, and records this one in its place.
+	// Replace cancels the waiting job that has the same UniqueKey, and enqueues the new job in its place.
 	Replace bool `json:",omitzero"`
-	// MaxDelay limits how long replacements postpone the work: see [RecordOptions]. It requires Replace. 0 is no limit.
+	// MaxDelay limits how long a chain of jobs that replace each other can postpone the work: see [RecordOptions]. It
+	// requires Replace. 0 is no limit.
 	MaxDelay time.Duration `json:",omitzero"`
 
-	// LimitKey is the job's key in a [Limit] that counts per key: see [RecordOptions].
+	// LimitKey is the key under which a per-key [Limit] counts the job, such as the host that the job calls: see
+	// [RecordOptions].
 	LimitKey string `json:",omitzero"`
 
-	// DataSubject names the person whose data the job has, in place of the context's data subject: see [RecordOptions].
+	// DataSubject names the person whose data the job holds, so that erasing that person's data finds the job. It
+	// overrides the person named in the context: see [RecordOptions].
 	DataSubject string `json:",omitzero"`
 
-	// UntilEnded makes the record a duplicate of the latest occurrence with its UniqueKey for as long as that is
+	// UntilEnded makes the new job a duplicate of the latest job with the same UniqueKey, for as long as that job is
 	// waiting or in progress: see [RecordOptions].
 	UntilEnded bool `json:",omitzero"`
 
-	// HasRandomID is set by [Job.Record] if it has made the IdempotencyID up. The store need not look for such an id to
-	// know that it is new, and retention need not keep it. It has no effect on an id of another form.
+	// HasRandomID is set by [Job.Record] if it has generated a random IdempotencyID. The store need not look up such an
+	// id to know that it is new, and retention need not keep the id. The flag has no effect on an id that doesn't have
+	// the generated form.
 	HasRandomID guarded.Flag `json:"-"`
 
-	// Meta replaces the values of [countersign.WithMeta] in the context. A server sets it for its remote caller. An
-	// adapter may ignore it.
+	// Meta is the metadata to store with the job, in place of the values that [countersign.WithMeta] has put in the
+	// context. A server sets it for its remote caller. A third-party implementation of [Queue] may ignore it.
 	Meta meta.Values `json:"-"`
 }
 
-// Check returns the first error in the record: a [*countersign.MalformedError], a
-// [*countersign.LimitError], or a [*PayloadInvalidError] if the payload is not JSON with one clear
-// meaning. It does not know the trigger's schema.
+// Check returns the first error in the record: a [*countersign.MalformedError], a [*countersign.LimitError], or a
+// [*PayloadInvalidError] if the payload is not JSON with one clear meaning. Check does not validate the payload against
+// the job kind's schema.
 func (r Record) Check() error {
 	if strings.HasPrefix(r.IdempotencyID, "schedule/") {
 		return &countersign.MalformedError{Field: "idempotency id", Reason: `begins with "schedule/", as only those of schedules do`}
@@ -296,8 +306,8 @@ func (r Record) Check() error {
 	return r.check()
 }
 
-// CheckTick is like [Record.Check], but accepts the id and the Kind of a schedule's tick. A store uses it for what
-// [Schedule].Tick returns.
+// CheckTick is like [Record.Check], but also accepts the id and the Kind that are reserved for a tick, the job that a
+// schedule enqueues at one of its times. A store uses it for the records that [Schedule].Tick returns.
 func (r Record) CheckTick() error {
 	r.Kind = Application
 	return r.check()
@@ -368,22 +378,22 @@ func (r Record) checkPayload() error {
 	return nil
 }
 
-// RecordOccurrences is the request of [Queue.RecordOccurrences].
+// RecordOccurrences asks to enqueue jobs in one queue. It is the request of [Queue.RecordOccurrences].
 type RecordOccurrences struct {
 	Scope   countersign.Scope
 	Records []Record
 
-	// IsBulk raises the limits of the request from [MaxRecords] records and 12 MiB of payloads to 10,000 and 32 MiB.
-	// [Job.RecordAll] sets it for the stores that are built on package engine. Others may ignore it.
+	// IsBulk raises the limits of the request from [MaxRecords] jobs and 12 MiB of payloads to 10,000 jobs and 32 MiB.
+	// [Job.RecordAll] sets it for the stores that are built on package engine. Other stores may ignore it.
 	IsBulk bool `json:",omitzero"`
 
-	// Trace is stored with the jobs, in place of the trace that the store's telemetry finds in the context. A server
-	// sets it for its remote caller. An adapter may ignore it.
+	// Trace is the tracing context to store with the jobs, in place of the one that the store's telemetry finds in the
+	// call's context. A server sets it for its remote caller. A third-party implementation of [Queue] may ignore it.
 	Trace string `json:"-"`
 }
 
-// Check returns the first error in the scope, and in the number and size of the records. Each record
-// is checked by itself.
+// Check returns the first error in the request's scope and trace, and in the number and total size of its records. It
+// does not validate the single records: [Record.Check] does.
 func (r RecordOccurrences) Check() error {
 	if err := checkQueue(r.Scope); err != nil {
 		return err
@@ -408,27 +418,27 @@ func (r RecordOccurrences) Check() error {
 	return nil
 }
 
-// A Recorded is the result of one [Record]: the occurrence's id, or an error.
+// A Recorded is the result of enqueueing one job: the job's id, or an error.
 type Recorded struct {
 	ID              string
-	AlreadyRecorded bool // it was recorded before with the same payload, or another job holds its unique key
-	// Err says why the record was refused. It is an [*UnknownTriggerError], an [*IDConflictError], a
+	AlreadyRecorded bool // the job was enqueued before with the same payload, or another job holds its unique key
+	// Err says why the job was not enqueued. It is an [*UnknownTriggerError], an [*IDConflictError], a
 	// [*PayloadInvalidError], or another error of [Record.Check].
 	Err error
-	// Settlement tells whether the transaction has committed. It is nil if the occurrence is
-	// already durable.
+	// Settlement tells whether the transaction that enqueued the job has committed. It is nil if the job is already
+	// durable.
 	Settlement *countersign.Settlement
 }
 
-// AckSafe reports whether the occurrence is known to be durable. Inside a transaction it returns
-// false until that has committed.
+// AckSafe reports whether the job is known to be durable, so that you can acknowledge the message that caused it.
+// Inside a transaction, AckSafe returns false until the transaction has committed.
 func (r Recorded) AckSafe() bool { return r.ID != "" && r.Err == nil && r.Settlement.Settled() }
 
 // idTag is hashed into every job id, so it must never change.
 const idTag = "countersign/occurrence/v1"
 
-// ID returns the id of an occurrence. It is a SHA-256 of the scope, the trigger and your own id, in hexadecimal digits.
-// So you know the id before the occurrence is recorded. The zero scope is [countersign.DefaultScope].
+// ID returns the id of a job. It is a SHA-256 of the queue (scope), the job kind (trigger) and your own id, in
+// hexadecimal digits. So you know the id before the job is enqueued. The zero scope is [countersign.DefaultScope].
 func ID(scope countersign.Scope, trigger, idempotencyID string) string {
 	scope = queueOf(scope)
 	kind := "namespace"
@@ -438,13 +448,13 @@ func ID(scope countersign.Scope, trigger, idempotencyID string) string {
 	return digest.Of(idTag, scope.EventStore, kind, scope.Namespace, trigger, idempotencyID)
 }
 
-// RecordFollowUp enqueues an occurrence in a transaction. Workers see it only after the commit. payload
-// is encoded as JSON. If the same trigger and id were enqueued before, nothing changes, even if that job has
+// RecordFollowUp enqueues a job of the kind triggerID in a transaction. Workers see the job only after the commit.
+// payload is encoded as JSON. If the same kind and id were enqueued before, nothing changes, even if that job has
 // ended. If the payload was different, the error is an [*IDConflictError].
 //
-// The work is in the queue [countersign.DefaultScope], like that of a worker that is given no scope. If
-// the trigger is not registered, it is registered with the schema `true`, which accepts any payload. For
-// another queue or more options, or to learn whether the job is new, use [Job.Record].
+// The job goes to the queue [countersign.DefaultScope], from which a worker with the zero scope claims. If the job kind
+// is not registered, it is registered with the schema `true`, which accepts any payload. For another queue or more
+// options, or to learn whether the job is new, use [Job.Record].
 func RecordFollowUp(ctx context.Context, tx interface {
 	Queue
 	trigger.Store
@@ -472,14 +482,14 @@ func RecordFollowUp(ctx context.Context, tx interface {
 	}
 }
 
-// RecordStartup enqueues an occurrence that says that a process has started. process identifies this
+// RecordStartup enqueues a job of the kind trigger, which says that a process has started. process identifies this
 // start, for example with a random string. payload is encoded as JSON.
 func (c *Client) RecordStartup(ctx context.Context, trigger, process string, payload any) (Recorded, error) {
 	return c.recordLife(ctx, trigger, process, Startup, payload)
 }
 
-// RecordShutdown records that a process is about to stop. A process that is killed can't call it, so do
-// not rely on it for cleanup.
+// RecordShutdown enqueues a job of the kind trigger, which says that a process is about to stop. A process that is
+// killed can't call RecordShutdown, so do not rely on it for cleanup.
 func (c *Client) RecordShutdown(ctx context.Context, trigger, process string, payload any) (Recorded, error) {
 	return c.recordLife(ctx, trigger, process, Shutdown, payload)
 }
@@ -492,7 +502,8 @@ func (c *Client) recordLife(ctx context.Context, trigger, process string, kind K
 	return c.Record(ctx, Record{Trigger: trigger, IdempotencyID: string(kind) + "/" + process, Kind: kind, Payload: text})
 }
 
-// Read returns an occurrence by your own id, with the receipts of its effects.
+// Read returns the job of the kind trigger that was enqueued with your idempotencyID. The result includes the job's
+// receipts, the stored results of its side effects.
 func (c *Client) Read(ctx context.Context, trigger, idempotencyID string) (Occurrence, error) {
 	if c == nil || c.queue == nil {
 		return Occurrence{}, errNoQueue

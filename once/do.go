@@ -21,42 +21,41 @@ import (
 
 // Handling a message takes one transaction, with these steps:
 //
-//  1. Lock the message, and read its record. If there is one, skip to step 4.
+//  1. Lock the message, and read its record: the stored answer or refusal. If there is one, skip to step 4.
 //  2. Run the handler. If it fails, roll back. If it refuses the message, roll back, and store the refusal in a second
 //     transaction.
-//  3. Store the handler's answer, and commit it together with the handler's rows.
+//  3. Store the handler's answer, its return value, and commit it together with the handler's rows.
 //  4. Decode the record's answer for the caller, so that the first delivery and all later ones get the same value.
 //
-// After a commit with an unknown outcome, [Do] begins again, and step 1 finds out whether that commit has succeeded.
+// If it is unknown whether a commit has succeeded, [Do] begins again, and step 1 finds out.
 
-// A Message is what a handler is asked to handle.
+// A Message is an incoming broker message or request that [Do] handles only once, however often it is delivered.
 type Message struct {
-	// Handler names the handler, as in "reserve-stock". It is part of the identity, so
-	// several handlers can each handle the same message once. Do not rename it: all old
-	// messages would be new to the new name.
+	// Handler names the message's handler, as in "reserve-stock". Duplicates are detected by Handler and ID together,
+	// so several handlers can each handle the same message once. Do not rename a handler: messages that it has already
+	// handled would be handled again.
 	Handler string
 
-	// ID is the same on every delivery of the message: the broker's message id, or the
-	// Idempotency-Key of an HTTP client, after you have checked that there is one. If
-	// several senders choose ids, put the sender in front, as in customer+"/"+key.
-	// Otherwise one of them gets the other's answer.
+	// ID is the same on every delivery of the message: the broker's message id, or the Idempotency-Key of an HTTP
+	// client, after you have checked that there is one. If several senders choose ids, put the sender in front, as in
+	// customer+"/"+key. Otherwise one sender can get the result that was stored for another.
 	ID string
 
-	// Body is what the handler reads. The same ID with another body is an
-	// [*IDConflictError], never the answer to another question. Bodies are compared byte
-	// by byte. Only the SHA-256 is stored.
+	// Body is the message's content, which the handler reads. The same ID with another body gets an [*IDConflictError],
+	// never the result that was stored for the first body. Bodies are compared byte by byte. Only the body's SHA-256 is
+	// stored.
 	Body []byte
 
-	// PublishedAt is when the message was published, as the broker says: the same on every
-	// delivery. Set it if old answers are to be deleted: see package
-	// [github.com/countersign/countersign/retention]. The answers to messages without it are
-	// kept for ever, except with PublishedNow. If a message is sent again, its answer is as old
-	// as the latest publication.
+	// PublishedAt is when the message was published, as the broker says: the same on every delivery. Set it if old
+	// answers, the stored results of handlers, are to be deleted: see package
+	// [github.com/countersign/countersign/retention]. The answers to messages without PublishedAt are kept for ever,
+	// except with PublishedNow. If a message is published again, its answer's age counts from the latest publication.
 	PublishedAt time.Time
 
 	// PublishedNow is for messages that have no time of publication, like HTTP requests. Each delivery counts as
-	// published when it arrives. So old answers can be deleted, and a delivery that comes after that is handled like a
-	// new message. Repetitions don't prolong the life of the answer.
+	// published when it arrives. So retention can delete the handler's stored result when it is old, and a delivery
+	// that comes after that is handled like a new message. Repeated deliveries don't prolong the life of the stored
+	// result.
 	PublishedNow bool
 }
 
@@ -64,10 +63,9 @@ func (m Message) key() Key {
 	return Key{PublishedNow: m.PublishedNow, Handler: m.Handler, ID: m.ID, BodySum: sha256.Sum256(m.Body), PublishedAt: m.PublishedAt.UTC().Truncate(time.Microsecond)}
 }
 
-// Do handles a message once. If the message has no answer yet, Do runs handle in a
-// transaction, and commits what handle wrote together with the answer. If it has one,
-// handle does not run, and Do returns that answer. So every delivery gets the same
-// value.
+// Do handles a message once, and stores the handler's return value as the message's answer. If the message has no
+// answer yet, Do runs handle in a transaction, and commits what handle wrote together with the answer. If the message
+// has an answer, handle does not run, and Do returns that answer. So every delivery gets the same value.
 //
 // handle writes its rows with tx: tx.SQL on SQLite, tx.PGX on Postgres, or with the ctx
 // that it is given on MongoDB. It can run again, for example after a deadlock or a lost
@@ -83,7 +81,7 @@ func (m Message) key() Key {
 //   - [*IDConflictError]: the id was used with another body. Dead-letter it.
 //   - It matches [countersign.ErrMalformed]: the id can't be stored. Dead-letter it.
 //   - [*countersign.RetentionGapError]: the message is so old that its answer may have been deleted. Dead-letter it.
-//   - [*UsageError]: Do was called wrongly. Mend that, and have the message delivered again.
+//   - [*UsageError]: Do was called wrongly. Fix the call, and have the message delivered again.
 //   - [*HandlerError]: the handler failed, or its answer can't be stored. What it wrote is
 //     rolled back. Have the message delivered again, and let the broker limit how often.
 //   - [*UnreadableAnswerError]: handled before, but the stored answer does not fit the
@@ -93,7 +91,7 @@ func (m Message) key() Key {
 //     six times. After that the error matches [countersign.ErrUnknownOutcome], and the
 //     next delivery finds out.
 //
-// [AckSafe] and [IsDeadLetter] sort them for you.
+// [AckSafe] and [IsDeadLetter] classify these errors for you.
 func Do[Answer any, T Tx](ctx context.Context, db Database[T], m Message, handle func(ctx context.Context, tx T) (Answer, error)) (answer Answer, err error) {
 	var h handler
 	if handle != nil {
@@ -106,14 +104,15 @@ func Do[Answer any, T Tx](ctx context.Context, db Database[T], m Message, handle
 	return answer, err
 }
 
-// A handler is the user's function of [Do] without its type parameters. It returns a pointer to its answer.
+// A handler is the function that the user passes to [Do], without its type parameters. It returns a pointer to that
+// function's result.
 type handler func(ctx context.Context, tx Tx) (answer any, err error)
 
-// repeats is how many times a message is handled again after a commit with an unknown outcome.
+// repeats is how many times a message is handled again while it is unknown whether its transaction has committed.
 const repeats = 6
 
-// do implements [Do] without generics, because Do is compiled again for each type of answer: see package [untyped].
-// store is the user's database, which db wraps. answer points to a zero value that receives the decoded answer, and
+// do implements [Do] without generics, because Do is compiled again for each result type: see package [untyped]. store
+// is the user's database, which db wraps. answer points to a zero value that receives the handler's decoded result, and
 // stays zero after an error.
 func do(ctx context.Context, db Database[Tx], store any, m Message, handle handler, answer any) (err error) {
 	if err := checkUsage(m.Handler, ctx != nil, db != nil, handle != nil); err != nil {
@@ -126,7 +125,7 @@ func do(ctx context.Context, db Database[Tx], store any, m Message, handle handl
 	ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.MessageSubject, m.Handler, m.ID))
 	ctx, end := telemetry.Begin(ctx, telemetry.Of(store), countersign.Operation{Name: countersign.HandleMessage, Kind: m.Handler, ID: m.ID})
 	handled := false
-	err = telemetry.ErrNotReturned // what telemetry gets if the handler panics
+	err = telemetry.ErrNotReturned // the error that telemetry records if the handler panics
 	defer func() { end(!handled, err) }()
 	record, err := repeat.WhileUnknown(ctx, repeats, func() (*Record, error) {
 		return handleOnce(ctx, db, key, func(ctx context.Context, tx Tx) ([]byte, error) {
@@ -178,10 +177,10 @@ func checkUsage(handler string, context, database, function bool) error {
 	return &UsageError{Reason: reason}
 }
 
-// handleOnce runs the handler unless the message has a record already, and returns the stored record. If the handler
-// refuses the message, it stores that refusal in a second transaction.
+// handleOnce runs the handler unless a result or a refusal is already stored for the message, and returns what is
+// stored. If the handler refuses the message, handleOnce stores that refusal in a second transaction.
 func handleOnce(ctx context.Context, db Database[Tx], key Key, handle func(ctx context.Context, tx Tx) ([]byte, error)) (*Record, error) {
-	var label datasubject.Label // the data subject that the handler's last run has named
+	var label datasubject.Label // the person whose data the handler's last run has named; a refusal is stored with it
 	record, err := recordOnce(ctx, db, key, func(ctx context.Context, tx Tx) (Record, error) {
 		answer, err := handle(ctx, tx)
 		label = datasubject.Of(ctx)
@@ -197,22 +196,23 @@ func handleOnce(ctx context.Context, db Database[Tx], key Key, handle func(ctx c
 	if _, final := errors.AsType[*refusal](failed.err); !final {
 		return nil, &HandlerError{Handler: key.Handler, ID: key.ID, Err: failed.err}
 	}
-	// What the handler wrote is rolled back. The refusal needs a transaction of its
-	// own; another delivery may have been answered in between, and then that counts.
+	// The handler has refused the message, and its writes are rolled back. So the refusal needs a transaction of its
+	// own. If another delivery of the message has stored a result in between, that result counts instead.
 	return recordOnce(datasubject.With(ctx, label), db, key, func(context.Context, Tx) (Record, error) {
 		return Record{Key: key, Refused: true, Answer: reasonOf(failed.err)}, nil
 	})
 }
 
-// handlerFailed wraps an error of the handler, so that it can be told from the database's errors after the rollback.
+// handlerFailed wraps an error of the user's message handler, to distinguish it from database errors after the
+// rollback.
 type handlerFailed struct{ err error }
 
 func (e *handlerFailed) Error() string { return e.err.Error() }
 
 func (e *handlerFailed) Unwrap() error { return e.err }
 
-// recordOnce locks a message in a new transaction, and returns its stored record. If there is none, it calls newRecord
-// and stores the result in the same transaction.
+// recordOnce locks a message in a new transaction, and returns the handler's result or refusal that is stored for the
+// message. If there is none, it calls newRecord and stores the result in the same transaction.
 func recordOnce(ctx context.Context, db Database[Tx], key Key, newRecord func(ctx context.Context, tx Tx) (Record, error)) (*Record, error) {
 	var record *Record
 	err := db.InTx(runner.ForHandler(ctx), func(ctx context.Context, tx Tx) error {

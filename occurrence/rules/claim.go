@@ -9,16 +9,17 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// DecideClaim picks at most limit occurrences to lease, highest priority first. Within a priority the queues are served
-// round-robin, one occurrence each. The occurrences of a queue go in the order of [Candidate.Compare], but see
-// [Lane].KindTurn. It skips those that their trigger, their named limits or their order key don't allow now.
+// DecideClaim picks at most limit jobs to lease, highest priority first. Each lane has the due jobs of one job kind in
+// one queue. Within a priority the queues are served round-robin, one job each. The jobs of a queue go in the order of
+// [Candidate.Compare], except that kinds with different [Lane].KindTurn are served round-robin too. DecideClaim skips
+// jobs that their kind's settings, their named limits or their order key don't allow now.
 //
-// If it quarantines an occurrence with an order key, it stops, because the next one with that key must be looked up:
-// carry out the picks, and call it again. If all lanes are in one queue, pass the last pick as after.
+// If DecideClaim quarantines a job with an order key, it stops, because the next job with that key must be looked up:
+// store the picks, and call DecideClaim again. If all lanes are in one queue, pass the last pick as after.
 func DecideClaim(lanes []*Lane, limit int, after *Candidate) (picks []Pick) {
 	queues := candidatesByQueue(lanes, after)
 	for len(queues) > 0 {
-		// One round: each queue with the highest priority goes on until it has a pick.
+		// One round-robin pass: each queue that has a candidate of the highest priority gets to lease one job.
 		priority := slices.MaxFunc(queues, func(a, b *rotation) int { return cmp.Compare(a.priority(), b.priority()) }).priority()
 		for _, queue := range queues {
 			for isServed := false; !isServed && !queue.isEmpty() && queue.priority() == priority; {
@@ -47,63 +48,68 @@ func DecideClaim(lanes []*Lane, limit int, after *Candidate) (picks []Pick) {
 	return picks
 }
 
-// A Lane is what a claim knows about one trigger in one queue: its settings, its running jobs and its candidates.
+// A Lane is what a claim knows about one job kind in one queue: the kind's settings, its running jobs, and the jobs
+// that the claim could lease.
 type Lane struct {
 	Settings   occurrence.Settings
-	Live       int               // how many leases have not ended, also of cancelled items: see [Item].HeldUntil
-	LiveKeys   map[string]bool   // the order keys that those leases hold
-	FirstOf    map[string]uint64 // for each order key, the Number of its first unfinished occurrence
-	Candidates []Candidate       // the occurrences that are due, or whose lease has ended
+	Live       int               // how many unexpired leases the kind's jobs hold, cancelled jobs included
+	LiveKeys   map[string]bool   // the order keys that jobs with an unexpired lease hold
+	FirstOf    map[string]uint64 // for each order key, the sequence number of its first unfinished job
+	Candidates []Candidate       // the jobs that are due, or whose lease has expired
 
-	// Admit is asked last whether the worker can take a candidate. If it says yes, the candidate is
-	// picked. Nil admits all.
+	// Admit reports whether the worker can take a job. It is called only after all other checks have passed, so a job
+	// that it accepts is leased. Nil accepts all jobs.
 	Admit func(Candidate) bool
 
-	// Tokens is how many occurrences the rate limit lets begin now, if the settings have one: see [Bucket].
+	// Tokens is how many jobs the kind's rate limit lets begin now, if Settings has a rate limit: see [Bucket].
 	Tokens int
 
-	// Compensated is the lane of the jobs that this lane compensates for, or nil. A pick needs a free slot and a free
-	// order key there too, and takes them in both lanes. A pause there applies to both.
+	// Compensated is set if this lane's jobs compensate for the quarantined jobs of another job kind: it is the lane of
+	// that other kind. Leasing a job then needs a free concurrency slot and a free order key in both lanes, and takes
+	// them in both. Pausing the other kind pauses both.
 	Compensated *Lane
 
-	// Limits has the allowances of the named limits that count all candidates. KeyLimits has those of the limits per
-	// key, by the candidates' LimitKey. Lanes with the same limit share its allowance.
+	// Limits has the free capacity of each named limit that counts all jobs of this kind. KeyLimits has that of the
+	// limits that count per key, by the candidates' LimitKey. Lanes with the same limit share one [Allowance] for it.
 	Limits    []*Allowance
 	KeyLimits map[string][]*Allowance
 
-	// Queue identifies the lane's queue. Turn orders the queues for the round-robin, lowest first. A queue's turn is
-	// the highest Turn of its lanes.
+	// Queue identifies the queue that the lane's jobs are in. Turn is that queue's position in the round-robin over
+	// queues, lowest first. If the lanes of one queue differ in Turn, the highest counts.
 	Queue int64
 	Turn  uint64
 
-	// KindTurn is for the triggers of a queue that share a named limit. Lanes with different values are served
-	// round-robin within their queue, the least first.
+	// KindTurn orders the job kinds of one queue that compete for a shared named limit. Kinds with different values are
+	// served round-robin within their queue, the lowest value first.
 	KindTurn uint64
 }
 
-// An Allowance is the free capacity of a named limit, or of one of its keys.
+// An Allowance is the free capacity of a named limit, a concurrency or rate limit that job kinds can share. For a limit
+// that counts per key, it is the free capacity of one key.
 type Allowance struct {
 	Jobs int // how many jobs can start now, given the limit's concurrency, rate and pause
 }
 
-// A Candidate is a job that is due, or whose lease has ended. A claim leases it if its limits and its order key allow.
+// A Candidate is a job that is due, or whose lease has expired. A claim leases the job if its concurrency and rate
+// limits and its order key allow.
 type Candidate struct {
 	Number   uint64
 	Priority int
 	OrderKey string
-	Attempt  int // the attempts so far that count against the limit, so without UncountedAttempts
+	Attempt  int // the job's attempts so far that count against its attempt limit, so without UncountedAttempts
 
-	// IsCompensation puts the candidate before the others of its priority, because the job that it compensates for has
-	// already waited for its turn.
+	// IsCompensation says that the job compensates for a quarantined job. It is claimed before the other jobs of its
+	// priority, because the quarantined job has already waited in the queue.
 	IsCompensation bool
 
 	LimitKey string
-	// Rank replaces Number as the candidate's position in its queue, unless it is 0. A requeued item ranks by its due
-	// time, and limit keys are served round-robin by exchanging the ranks of their candidates.
+	// Rank, unless it is 0, is the job's position in its queue, in place of its sequence number, Number. A requeued
+	// job, such as one that its handler has postponed, ranks by its due time. The keys of a per-key limit are served
+	// round-robin by exchanging the ranks of their jobs.
 	Rank uint64
 }
 
-// Compare orders candidates as they are claimed.
+// Compare orders jobs as they are claimed: higher priority first, then compensating jobs, then by queue position.
 func (c Candidate) Compare(other Candidate) int {
 	return cmp.Or(cmp.Compare(other.Priority, c.Priority), cmp.Compare(c.class(), other.class()),
 		cmp.Compare(c.position(), other.position()), cmp.Compare(c.Number, other.Number))
@@ -118,33 +124,36 @@ func (c Candidate) class() int {
 	return 1
 }
 
-// A Pick is a candidate that is claimed, or quarantined because its attempts are used up.
+// A Pick is a job that a claim has decided to lease, or to quarantine because its attempts are used up.
 type Pick struct {
 	Candidate
 	Lane       *Lane
 	Quarantine bool
 }
 
-// WithDefaults returns s with the default attempt limit and the default limit of live leases where these are 0.
+// WithDefaults returns a job kind's settings with the default attempt limit and the default concurrency limit
+// (LiveLeases) where these are 0.
 func WithDefaults(s occurrence.Settings) occurrence.Settings {
 	s.AttemptLimit = cmp.Or(s.AttemptLimit, occurrence.DefaultAttemptLimit)
 	s.LiveLeases = cmp.Or(s.LiveLeases, occurrence.DefaultLiveLeases)
 	return s
 }
 
-// allows reports whether a candidate can be claimed now.
+// allows reports whether a due job can be leased now: its limits have capacity, it is next in its order key, and the
+// worker accepts it.
 func (l *Lane) allows(c Candidate) bool {
 	waitsForKey := c.OrderKey != "" && (l.isKeyLive(c.OrderKey) || l.FirstOf[c.OrderKey] != c.Number)
 	return l.HasRoomFor(c.LimitKey) && !waitsForKey && (l.Admit == nil || l.Admit(c))
 }
 
-// HasRoomFor is like [Lane.HasRoom], and also checks the allowances of one limit key.
+// HasRoomFor reports whether a job with the given limit key can start. It checks what [Lane.HasRoom] does, and also
+// that no per-key limit is used up for that key.
 func (l *Lane) HasRoomFor(limitKey string) bool {
 	return l.HasRoom() && !slices.ContainsFunc(l.KeyLimits[limitKey], isUsedUp)
 }
 
-// HasRoom reports whether the lane can start another job: it is not paused, and neither its own limits nor the named
-// limits that count all its jobs are used up.
+// HasRoom reports whether another job of the lane's job kind can start: the kind is not paused, and neither its own
+// concurrency and rate limits nor the shared limits that count all its jobs are used up.
 func (l *Lane) HasRoom() bool {
 	return !l.isPaused() && !l.isFull() && !slices.ContainsFunc(l.Limits, isUsedUp)
 }
@@ -165,8 +174,8 @@ func (l *Lane) isKeyLive(key string) bool {
 	return l != nil && (l.LiveKeys[key] || l.Compensated.isKeyLive(key))
 }
 
-// take counts a picked candidate against the lane's concurrency, rate limit and order keys, and against those of the
-// lane that it compensates for.
+// take counts a job that the claim leases against its kind's concurrency limit and rate limit, and marks its order key
+// as held. For a compensating job, take does the same in the kind that the job compensates for.
 func (l *Lane) take(c Candidate) {
 	if l == nil {
 		return
@@ -179,8 +188,8 @@ func (l *Lane) take(c Candidate) {
 	l.Compensated.take(c)
 }
 
-// takeNamed counts a picked candidate against the lane's named limits. A compensation counts only once there, so the
-// lane that it compensates for is left alone.
+// takeNamed counts a job that the claim leases against the named limits of its kind, which other kinds can share. A
+// compensating job counts only once in those limits, so unlike [Lane.take] it ignores l.Compensated.
 func (l *Lane) takeNamed(c Candidate) {
 	for _, a := range l.Limits {
 		a.Jobs--
@@ -190,7 +199,8 @@ func (l *Lane) takeNamed(c Candidate) {
 	}
 }
 
-// Claim leases a picked item to the request's worker, which begins a new attempt and a new epoch.
+// Claim leases a job to the request's worker. That begins a new attempt, and increments the job's epoch, the fencing
+// token of its lease.
 func Claim(i Item, r occurrence.ClaimOccurrences, now time.Time) Item {
 	i = withLostLease(i)
 	i.State, i.Worker, i.LeaseUntil, i.DueAt = occurrence.InProgress, r.Worker, now.Add(lease(r.Lease)), time.Time{}
@@ -207,16 +217,16 @@ func Claim(i Item, r occurrence.ClaimOccurrences, now time.Time) Item {
 	return i
 }
 
-// Void revokes an expired lease, because another job gets its slot in a named limit. The lease can't be renewed or
-// settled any more. Otherwise the item stays as it is, so the next claim takes it over like any other whose worker is
-// gone.
+// Void revokes a job's expired lease, because another job gets the job's slot in a shared concurrency limit. The old
+// worker can't renew the lease or store an outcome any more. The job is otherwise unchanged, so the next claim takes it
+// over like any other job whose worker is gone.
 func Void(i Item) Item {
 	i.Epoch++
 	i.IsVoided = true
 	return i
 }
 
-// Exhaust quarantines an item whose attempts are used up.
+// Exhaust quarantines a job whose attempts are used up: the job is set aside for an operator, and not tried again.
 func Exhaust(i Item, now time.Time) Item {
 	i = withLostLease(i)
 	if i.State == occurrence.InProgress {
@@ -227,11 +237,11 @@ func Exhaust(i Item, now time.Time) Item {
 	return i
 }
 
-// withLostLease adds a lost lease to the item's failure log, if its last worker has never reported an outcome.
+// withLostLease adds a lost lease to the job's failure log, if the job's last worker has never reported an outcome.
 //
 // Any crash or deployment can cost a healthy job one lease. The job counts as failing only if two attempts in a row
-// lose theirs, and the second one has stored no step. LastError stays as it is, because programs rely on it being an
-// error of their handler until the quarantine.
+// lose their leases, and the second attempt has stored no workflow step. LastError stays as it is, because until the
+// job is quarantined, programs rely on LastError being an error of their handler.
 func withLostLease(i Item) Item {
 	if i.State != occurrence.InProgress {
 		return i
@@ -249,16 +259,16 @@ func withLostLease(i Item) Item {
 	return i
 }
 
-// A rotation has the candidates of one queue that [DecideClaim] has not considered yet. It serves job kinds with
-// different KindTurn values round-robin.
+// A rotation has the due jobs of one queue that [DecideClaim] has not considered yet. It serves job kinds with
+// different [Lane].KindTurn values round-robin.
 type rotation struct {
 	queue int64
 	turn  uint64
-	kinds [][]Pick // the sorted candidates, grouped by [Lane].KindTurn; the group to serve next is first
+	kinds [][]Pick // the queue's due jobs in claim order, grouped by [Lane].KindTurn; the group to serve next is first
 }
 
-// candidatesByQueue groups the lanes' candidates by queue, and returns the queues in the order in which they are
-// served. If after is not nil, it leaves out the candidates up to that one.
+// candidatesByQueue groups the due jobs of all job kinds by queue, and returns the queues in the order in which a claim
+// serves them. If after is not nil, it leaves out that job and the jobs that sort before it.
 func candidatesByQueue(lanes []*Lane, after *Candidate) []*rotation {
 	byQueue := map[int64]*rotation{}
 	for _, l := range lanes {
@@ -300,12 +310,12 @@ func (r *rotation) indexOf(l *Lane) int {
 
 func (r *rotation) isEmpty() bool { return len(r.kinds) == 0 }
 
-// priority returns the highest priority among the queue's remaining candidates.
+// priority returns the highest priority among the queue's due jobs that the claim has not considered yet.
 func (r *rotation) priority() int {
 	return slices.MaxFunc(r.kinds, func(a, b []Pick) int { return cmp.Compare(a[0].Priority, b[0].Priority) })[0].Priority
 }
 
-// pop removes and returns the next candidate that has the given priority, which must be the queue's highest.
+// pop removes and returns the queue's next due job that has the given priority, which must be the queue's highest.
 func (r *rotation) pop(priority int) Pick {
 	i := slices.IndexFunc(r.kinds, func(kind []Pick) bool { return kind[0].Priority == priority })
 	next := r.kinds[i][0]
@@ -316,7 +326,8 @@ func (r *rotation) pop(priority int) Pick {
 	return next
 }
 
-// sendToBack moves a lane's group of candidates to the end of the round-robin. Call it after a pick from that lane.
+// sendToBack moves the due jobs of l's job kind, and of the kinds with the same KindTurn, to the end of the queue's
+// round-robin. Call it after picking a job of that kind to lease.
 func (r *rotation) sendToBack(l *Lane) {
 	if i := r.indexOf(l); i >= 0 {
 		served := r.kinds[i]

@@ -13,15 +13,15 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
-// A Trigger is one revision of a trigger with its compiled schema. The zero value stands for a trigger that is not
-// registered. It is safe for concurrent use, and a revision never changes, so an adapter can keep it.
+// A Trigger is one revision of a job kind, with its compiled payload schema. The zero value stands for a kind that is
+// not registered. A Trigger is safe for concurrent use, and a revision never changes, so a backend can cache it.
 type Trigger struct {
 	revision uint32
 	schema   *jsonschema.Schema
 }
 
-// CompileTrigger compiles a revision that was registered. For the zero definition, it returns the zero Trigger. It
-// returns an error only if the stored schema is damaged.
+// CompileTrigger compiles the payload schema of a registered revision of a job kind. For the zero definition, it
+// returns the zero Trigger. It returns an error only if the stored schema is damaged.
 func CompileTrigger(d trigger.Definition) (Trigger, error) {
 	if d.Revision == 0 {
 		return Trigger{}, nil
@@ -33,33 +33,34 @@ func CompileTrigger(d trigger.Definition) (Trigger, error) {
 	return Trigger{revision: d.Revision, schema: schema}, nil
 }
 
-// Prepare checks the form of a record, and its payload against the schema. Pass the result to [DecideRecord].
+// Prepare validates the fields of a job to enqueue, and checks its payload against the job kind's schema. Pass the
+// result to [DecideRecord].
 func (t Trigger) Prepare(scope countersign.Scope, r occurrence.Record) Prepared {
 	return Prepare(scope, r, t.schema, t.revision, false)
 }
 
-// PrepareTick is [Trigger.Prepare] for the tick of a schedule.
+// PrepareTick is [Trigger.Prepare] for a tick, the job that a schedule enqueues at one of its times.
 func (t Trigger) PrepareTick(scope countersign.Scope, r occurrence.Record) Prepared {
 	return Prepare(scope, r, t.schema, t.revision, true)
 }
 
-// A Prepared is a record that was validated and got its id, ready for [DecideRecord]. Its payload was also checked
-// against the schema of its trigger, if that is registered.
+// A Prepared is a job to enqueue that was validated and got its id, ready for [DecideRecord]. Its payload was also
+// checked against the schema of its job kind, if the kind is registered.
 type Prepared struct {
 	occurrence.Record
 	ID       string
-	Revision uint32 // the trigger's revision whose schema was applied, or 0 if there is none
-	Err      error  // why the record is malformed, or how its payload violates the schema
+	Revision uint32 // the job kind's revision whose payload schema was applied, or 0 if the kind is not registered
+	Err      error  // why the job to enqueue is malformed, or how its payload violates the job kind's schema
 
-	HasGeneratedID bool // the library has generated the id: see [Item]; the caller of Prepare sets it
+	HasGeneratedID bool // the library has generated the job's idempotency id: see [Item]; the caller of Prepare sets it
 
-	form bool     // the record is malformed, so it has no ID
+	form bool     // the job to enqueue has failed its Check, so it has no ID
 	sum  [32]byte // the hash of the payload's canonical form
 }
 
-// Prepare validates a record, and computes its id and the hash of its payload. schema is that of the trigger's
-// revision, or nil if there is none. tick says that the record is a schedule's tick. Only the library can make such a
-// schema, so an adapter calls [Trigger.Prepare].
+// Prepare validates a job to enqueue, and computes its id and the hash of its payload. schema is the payload schema of
+// the job kind's revision, or nil if there is none. tick says that a schedule enqueues the job. Only the library can
+// compile such a schema, so a third-party backend calls [Trigger.Prepare].
 func Prepare(scope countersign.Scope, r occurrence.Record, schema *jsonschema.Schema, revision uint32, tick bool) Prepared {
 	r.Kind = cmp.Or(r.Kind, occurrence.Application)
 	p := Prepared{Record: r, Revision: revision}
@@ -91,16 +92,18 @@ func Prepare(scope countersign.Scope, r occurrence.Record, schema *jsonschema.Sc
 	return p
 }
 
-// Malformed reports whether the record has failed its Check. It then has no ID, so the store can't look it up.
+// Malformed reports whether the job to enqueue has failed [occurrence.Record.Check]. The job then has no ID, so the
+// store can't look it up.
 func (p Prepared) Malformed() bool { return p.form }
 
-// DecideRecord decides whether a record is a new job, a duplicate or an error. existing is the item with its id, or
-// nil. revision is the newest one of its trigger, or 0 if that is not registered. If the record is new, the result is
-// the item to insert, which shares the record's payload. The store still gives it a Number that is greater than all
-// earlier ones, and the Cause that [countersign.CauseOf] returns for the request's context.
+// DecideRecord decides whether a job to enqueue is new, a duplicate or an error. existing is the stored job with the
+// same id, or nil. revision is the newest revision of the job kind, or 0 if the kind is not registered. If the job is
+// new, the result is the item to insert, which shares the memory of p's payload. The store must still give the item a
+// Number that is greater than all earlier ones, and the Cause that [countersign.CauseOf] returns for the request's
+// context.
 //
-// The rule only copies a unique key. A store with [UniqueKeys] looks for the item that holds it: see
-// [Item.HoldsUniqueKey].
+// DecideRecord copies the job's unique key, but does not enforce it. A store that supports [UniqueKeys] must look for a
+// job that holds the key: see [Item.HoldsUniqueKey].
 func DecideRecord(existing *Item, revision uint32, scope countersign.Scope, p Prepared, now time.Time) (*Item, occurrence.Recorded) {
 	scope = cmp.Or(scope, countersign.DefaultScope())
 	switch {
@@ -134,7 +137,7 @@ func DecideRecord(existing *Item, revision uint32, scope countersign.Scope, p Pr
 	return i, occurrence.Recorded{ID: p.ID}
 }
 
-// limitDelay caps a new item's due time at since plus maxDelay. A maxDelay of 0 is no limit.
+// limitDelay caps a new job's due time at since plus maxDelay. A maxDelay of 0 is no limit.
 func (i *Item) limitDelay(since time.Time, maxDelay time.Duration) {
 	latest := since.Add(maxDelay).Truncate(time.Microsecond)
 	if maxDelay > 0 && latest.Before(i.DueAt) {
@@ -143,23 +146,24 @@ func (i *Item) limitDelay(since time.Time, maxDelay time.Duration) {
 	}
 }
 
-// Replacer is the operator in [occurrence.Occurrence].CancelledBy of a job that a later one has replaced.
+// Replacer is the operator name that is stored in [occurrence.Occurrence].CancelledBy when a job is cancelled because a
+// later job with the same unique key replaces it.
 const Replacer = "countersign"
 
-// HoldsUniqueKey reports whether the item makes records with its unique key duplicates. One that has begun
-// does not: it may have read the old rows already.
+// HoldsUniqueKey reports whether new jobs with this job's unique key count as its duplicates. That is so only while the
+// job waits for its first attempt. A job that has begun may already have read the rows that the caller is changing.
 func (i Item) HoldsUniqueKey() bool { return i.State == occurrence.Waiting && i.Epoch == 0 }
 
-// Replace cancels a waiting item, because the new job byID has its unique key and replaces it.
+// Replace cancels a waiting job, because a new job, whose id is byID, has the same unique key and replaces it.
 func Replace(i Item, byID string, now time.Time) Item {
 	i.CancelledBy = occurrence.Act{Operator: Replacer, Reason: "replaced by job " + byID, At: now}
 	i.end(occurrence.Cancelled, now)
 	return i
 }
 
-// CanTakePlace reports whether a new item inherits the queue position of the one that it replaces, instead of going to
-// the end. It doesn't if its record has a delay or a time, which asks for a later start, or if it would overtake
-// earlier items of another order key. An item that is not due has a position only among those with its order key.
+// CanTakePlace reports whether a new job inherits the queue position of the job that it replaces, instead of going to
+// the end. It doesn't if it was enqueued with a delay or a time, which asks for a later start, or if it would overtake
+// earlier jobs of another order key. A job that is not due has a position only among the jobs with its order key.
 func CanTakePlace(added, replaced Item) bool {
 	if !added.NotBefore.IsZero() {
 		return false
@@ -170,8 +174,9 @@ func CanTakePlace(added, replaced Item) bool {
 	return !replaced.DueAt.After(added.RecordedAt)
 }
 
-// TakePlace moves a new item to the queue position of the one that it replaces. It gets that item's times, so that it
-// is as old as the work that it stands for. It also gets the preceding Number, which must be free.
+// TakePlace moves a new job to the queue position of the job that it replaces. The new job gets the replaced job's
+// times, so that it is as old as the work that it stands for. It also gets the sequence number (Number) just before
+// that of the replaced job, which must be free.
 func TakePlace(added, replaced Item) Item {
 	added.Number = replaced.Number - 1
 	added.RecordedAt = replaced.RecordedAt
@@ -184,11 +189,12 @@ func TakePlace(added, replaced Item) Item {
 	return added
 }
 
-// Succeed returns a new item as the successor of one that it replaces. maxDelay is that of its record.
+// Succeed applies the debounce limit maxDelay to a new job, added, that replaces a waiting job with the same unique
+// key, and returns the new job. maxDelay is the MaxDelay with which the new job was enqueued.
 //
-// The successor continues the wait that the first item of the chain has begun. A due time alone would not end that
-// wait: items of one priority are claimed in the order of their recording, so behind a backlog each successor would be
-// replaced before its turn. An overdue one therefore gets the next higher priority.
+// maxDelay counts from when the first job in the chain of replacements was enqueued. A due time alone would not end the
+// wait: jobs of one priority are claimed in the order of enqueueing, so behind a backlog each new job would be replaced
+// before it is claimed. A job whose maxDelay has passed therefore gets the next higher priority.
 func Succeed(added, replaced Item, maxDelay time.Duration) Item {
 	added.FirstRecordedAt = cmp.Or(replaced.FirstRecordedAt, replaced.RecordedAt)
 	added.limitDelay(added.FirstRecordedAt, maxDelay)
