@@ -20,7 +20,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A Tx is what a [Store] can do in one transaction.
+// A Tx offers the operations of a [Store] inside one database transaction.
 type Tx struct {
 	*Owners
 	*Events
@@ -39,18 +39,21 @@ type Tx struct {
 // Telemetry returns the store's telemetry, or nil.
 func (t Tx) Telemetry() countersign.Telemetry { return t.telemetry }
 
-// Join returns the store in a transaction that somebody else commits, such as one that a user has begun. For a backend's InTx, use
-// [InTx]. The results are provisional until committed is called.
+// Join returns the operations of s bound to a transaction that somebody else commits, such as one that a user has
+// begun. For a backend's InTx, use [InTx]. The results of these operations are provisional until the caller has
+// committed the transaction and called committed.
 //
-// db works inside the transaction. Its Transact calls the body without committing, its Writable returns [store.ErrTxDone] after the
-// end, and its Watch returns [store.ErrNestedTransaction]. once.In needs db or its transaction to be a [driver.Savepointer].
+// db is a driver that works inside the transaction. Its Transact calls the body without committing, its Writable
+// returns [store.ErrTxDone] after the transaction has ended, and its Watch returns [store.ErrNestedTransaction].
+// once.In needs db or its transaction to be a [driver.Savepointer].
 //
-// db must let its requests wait for each other. After an error of the database, also in a statement of the user's, it must either
-// roll back to a savepoint, or make all later requests and the commit fail: the server may have ended the transaction.
+// db must run concurrent requests one after another. After a database error, even in one of the user's own statements,
+// it must either roll back to a savepoint, or make all later requests and the commit fail: the server may have ended
+// the transaction.
 func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx, committed func()) {
 	base := s.base
 	if base == nil {
-		base = New(db, Options{}).base // the store is closed, and db says so
+		base = New(db, Options{}).base // s is closed, which the calls of db will report
 	}
 	process := base.process
 	var pending txn.Notices

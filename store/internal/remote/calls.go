@@ -1,4 +1,5 @@
-// Package remote has what the drivers of database servers share.
+// Package remote has helpers for the drivers that talk to a database server: tracking of running calls for shutdown,
+// command timeouts, and background sending of notifications.
 package remote
 
 import (
@@ -31,8 +32,8 @@ func (c *Calls) lock() {
 	}
 }
 
-// Enter registers a call. It fails if the store is closed, or if ctx is nil or has ended. Call it after validating the
-// request, and if it succeeds, call [Calls.Leave] at the end.
+// Enter counts a store call as running, so that closing the store waits for it. It fails if the store is closed, or if
+// ctx is nil or has ended. Call it after validating the request, and if it succeeds, call [Calls.Leave] at the end.
 func (c *Calls) Enter(ctx context.Context) error {
 	c.lock()
 	defer c.mu.Unlock()
@@ -46,9 +47,9 @@ func (c *Calls) Enter(ctx context.Context) error {
 	return nil
 }
 
-// EnterAgain registers background work that may outlive the call which starts it, even while the store is closing. It
-// returns a context that ends when the store is closed. If the store is closed and no call is running, it registers
-// nothing and returns nil.
+// EnterAgain counts background work as a running call, so that closing the store waits for it. The work may outlive the
+// call that starts it, and may start while the store is closing. EnterAgain returns a context that ends when the store
+// is closed. If the store is closed and no call is running, it counts nothing and returns nil.
 func (c *Calls) EnterAgain() context.Context {
 	c.lock()
 	defer c.mu.Unlock()
@@ -59,7 +60,7 @@ func (c *Calls) EnterAgain() context.Context {
 	return c.end
 }
 
-// Leave ends a call that Enter or EnterAgain has registered.
+// Leave marks the end of a running call that Enter or EnterAgain has counted.
 func (c *Calls) Leave() {
 	c.lock()
 	defer c.mu.Unlock()
@@ -75,8 +76,8 @@ func (c *Calls) Closed() bool {
 	return c.closed
 }
 
-// Close makes Enter refuse all further calls, and ends the context of background work. It returns false if it was
-// called before.
+// Close makes Enter refuse all further store calls, and cancels the context of background work. It returns false if
+// Close was called before.
 func (c *Calls) Close() bool {
 	c.lock()
 	defer c.mu.Unlock()
@@ -104,9 +105,9 @@ func (c *Calls) Wait(limit time.Duration) error {
 	}
 }
 
-// Patient returns a context for a command to a server. It ends one second after ctx does, and after limit at the
-// latest. The server has usually answered by then, so the caller learns the command's outcome. The context has no
-// deadline, because some clients would retry a failed command until that deadline.
+// Patient returns a context for a command to a database server. The context ends one second after ctx does, and after
+// limit at the latest. The server has usually answered within that extra second, so the caller learns the command's
+// outcome. The context has no deadline, because some clients would retry a failed command until that deadline.
 func Patient(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	late, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	hangs := timer.AfterFunc(limit, cancel)
@@ -116,7 +117,7 @@ func Patient(ctx context.Context, limit time.Duration) (context.Context, context
 		select {
 		case <-due:
 			cancel()
-		case <-late.Done(): // the server has answered
+		case <-late.Done(): // the command has finished, or has reached its time limit
 		}
 	})
 	return late, func() {
@@ -126,9 +127,10 @@ func Patient(ctx context.Context, limit time.Duration) (context.Context, context
 	}
 }
 
-// Unanswered corrects the error of a command that ran with a [Patient] context. When that context reaches its limit,
-// the client reports [context.Canceled], and a caller would mistake a silent server for its own shutdown. So the result
-// does not match context.Canceled unless the caller's ctx was cancelled. It matches everything else that err does.
+// Unanswered corrects the error of a database command that ran with a context from [Patient]. That context times out by
+// cancellation, so the client reports [context.Canceled], and a caller would mistake a silent server for its own
+// shutdown. So the result does not match context.Canceled unless the caller's ctx was cancelled. It matches everything
+// else that err does.
 func Unanswered(ctx context.Context, err error) error {
 	if !errors.Is(err, context.Canceled) || errors.Is(ctx.Err(), context.Canceled) {
 		return err
@@ -136,7 +138,8 @@ func Unanswered(ctx context.Context, err error) error {
 	return &unansweredError{err}
 }
 
-// An unansweredError says that a server did not answer in time. It hides only [context.Canceled] in its cause.
+// An unansweredError says that a database server did not answer in time. For errors.Is, it matches all that the wrapped
+// error does, except [context.Canceled].
 type unansweredError struct{ err error }
 
 func (e *unansweredError) Error() string { return "no answer in time: " + e.err.Error() }

@@ -23,24 +23,25 @@ var (
 	lastActs  = table.With(actsAfter, table.Reversed)
 )
 
-// Record returns the write that records an act.
+// Record returns the write that inserts an entry into the audit log: which operator did what to which record, and why.
 func Record(now time.Time, operator, reason, action string, subject countersign.Subject) driver.Write {
 	act := audit.Act{At: eventrules.Microseconds(now), Operator: operator, Reason: reason, Action: action, Subject: subject}
 	key := rand.Int64() //nolint:gosec // it only has to be new: acts are ordered by their time
 	return table.Insert(schema.ActTable, schema.ActRow{Key: key, Act: act}).Write
 }
 
-// Acts implements [audit.Store]. A nil *Acts behaves like a closed store.
+// Acts writes and lists the entries of the audit log. It implements [audit.Store]. A nil *Acts behaves like a closed
+// store.
 type Acts struct {
 	db driver.Driver
 }
 
-// New returns the audit log of a handle.
+// New returns the audit log for the store or transaction that h stands for.
 func New(h *txn.Handle) *Acts {
 	return &Acts{db: h.DB}
 }
 
-// RecordAct implements [audit.Store].
+// RecordAct implements [audit.Store]. It adds an entry to the audit log, stamped with the database's time.
 func (a *Acts) RecordAct(ctx context.Context, act audit.Act) error {
 	if err := txn.CheckCall(ctx, a == nil, act.Check()); err != nil {
 		return err
@@ -54,7 +55,7 @@ func (a *Acts) RecordAct(ctx context.Context, act audit.Act) error {
 	}, func(err error) error { return &audit.UnknownOutcomeError{Err: err} })
 }
 
-// ListActs implements [audit.Store].
+// ListActs implements [audit.Store]. It returns one page of the audit log.
 func (a *Acts) ListActs(ctx context.Context, req audit.ListActs) (audit.Page, error) {
 	if err := txn.CheckCall(ctx, a == nil, req.Check()); err != nil {
 		return audit.Page{}, err
@@ -82,7 +83,7 @@ func (a *Acts) ListActs(ctx context.Context, req audit.ListActs) (audit.Page, er
 	return page, nil
 }
 
-// A period has the acts between two positions.
+// A period is the range of the audit log to list. Its bounds are positions in the log's sort order: time, then row key.
 type period struct{ since, until table.Position }
 
 var highestPosition = table.Position{math.MaxInt64, math.MaxInt64, math.MaxInt64}
@@ -104,7 +105,8 @@ func (a *Acts) listOldest(ctx context.Context, within period, cursor string, lim
 	return rows, next, err
 }
 
-// listNewest has the last and the first act of the page in its cursor.
+// listNewest returns a page of audit log entries, newest first. The cursor holds the positions of the previous page's
+// last and first entries, whose distance helps to estimate how far back to read.
 func (a *Acts) listNewest(ctx context.Context, within period, cursor string, limit int) (rows []schema.ActRow, next string, err error) {
 	backward := table.Backward[schema.ActRow]{PositionOf: positionOf, Read: a.between}
 	switch {
@@ -116,7 +118,7 @@ func (a *Acts) listNewest(ctx context.Context, within period, cursor string, lim
 		rows, err = backward.Last(ctx, within.since, before, top, limit)
 	case within.until != highestPosition:
 		top := within.until
-		top[0] += time.Hour.Microseconds() // no page tells yet how dense the acts are
+		top[0] += time.Hour.Microseconds() // without a previous page, guess that a page of entries spans an hour
 		rows, err = backward.Last(ctx, within.since, within.until, top, limit)
 	default:
 		rows, err = readActs(ctx, a, lastActs, within.since, limit)
@@ -132,7 +134,8 @@ func positionOf(row schema.ActRow) table.Position { return table.Position{row.At
 func cursorOf(row schema.ActRow) string { return fmt.Sprintf("%d.%d", row.At.UnixMicro(), row.Key) }
 
 func (a *Acts) between(ctx context.Context, after, before table.Position, limit int) ([]schema.ActRow, error) {
-	if after[2] < 0 && after[1] > math.MinInt64 { // the act with this time and key is behind the position
+	if after[2] < 0 && after[1] > math.MinInt64 {
+		// The entry with exactly this time and key sorts after the position, so start one key earlier to include it.
 		after[1]--
 	}
 	rows, err := readActs(ctx, a, actsAfter, after, limit)

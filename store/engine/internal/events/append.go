@@ -22,7 +22,7 @@ import (
 	"github.com/countersign/countersign/store/internal/group"
 )
 
-// AppendEvents implements [eventlog.Store].
+// AppendEvents implements [eventlog.Store]. It appends events to one event sequence.
 func (e *Events) AppendEvents(ctx context.Context, req eventlog.AppendEvents) (_ eventlog.Appended, err error) {
 	if err := e.check(ctx, req.Check()); err != nil {
 		return eventlog.Appended{}, err
@@ -38,7 +38,8 @@ func (e *Events) AppendEvents(ctx context.Context, req eventlog.AppendEvents) (_
 	return appended, nil
 }
 
-// append prepares an append and carries it out. The request must have passed its Check.
+// append validates and encrypts the events of req, and writes them. It starts again if the definitions of event types
+// and constraints change meanwhile. bind builds the request for the batcher. req must have passed its Check.
 func (e *Events) append(ctx context.Context, req eventlog.AppendEvents, bind func(*eventrules.Prepared) *appendRequest) (*appendRequest, error) {
 	if req.Sequence.Named() == Feed {
 		return nil, errFeed
@@ -62,7 +63,7 @@ func (e *Events) append(ctx context.Context, req eventlog.AppendEvents, bind fun
 		switch {
 		case err == nil:
 			return a, nil
-		case !mustPrepareAgain(err): // don't read a here: a group may still write it
+		case !mustPrepareAgain(err): // don't read a: a running batch may still modify it
 			return nil, err
 		case n == txn.DefinitionAttempts:
 			return nil, &store.UnavailableError{Reason: "the definitions keep changing", Err: err}
@@ -76,8 +77,8 @@ func (e *Events) append(ctx context.Context, req eventlog.AppendEvents, bind fun
 	}
 }
 
-// execute carries out a request and returns it with the decision. If ctx can end, that is a
-// copy, because the caller may return while the copy is still used.
+// execute runs an append request in the next batch, and returns the request with its result filled in. If ctx can be
+// cancelled, it runs and returns a copy, because the caller may return while the batch still uses the request.
 func (e *Events) execute(ctx context.Context, a *appendRequest) (*appendRequest, error) {
 	if ctx.Done() != nil {
 		a = a.Clone()
@@ -101,29 +102,35 @@ func (e *Events) begin(ctx context.Context, ns countersign.Namespace) (context.C
 	return telemetry.Begin(ctx, e.telemetry, countersign.Operation{Name: countersign.AppendEvents, Kind: ns.EventStore})
 }
 
-// mustPrepareAgain reports whether the request was not refused, but must be prepared
-// again: the definitions have changed, or the constraint index must be completed first.
+// mustPrepareAgain reports whether an append that failed with err should be validated and tried again: the definitions
+// of event types and constraints have changed, or the index that enforces unique constraints must be completed first.
 func mustPrepareAgain(err error) bool {
 	return errors.Is(err, eventrules.ErrDefinitionsChanged) || errors.Is(err, eventrules.ErrIndexIncomplete)
 }
 
-// An appendRequest is a request that a transaction carries out: an append of events, with or
-// without a receipt, or the record of an effect without events.
+// An appendRequest is one request in a batch of event log writes. It appends events, stores a receipt, or does both. A
+// receipt records that a job has performed an action, so that a retry does not repeat it.
 type appendRequest struct {
 	group.Ticket
 	prepared *eventrules.Prepared
-	changed  time.Time // when the definitions were changed that it was prepared with
-	with     *receipt.AppendWithReceipt
-	record   *receipt.RecordEffect
+	// changed is the modification time of the event type and constraint definitions that the events were validated
+	// against.
+	changed time.Time
+	with    *receipt.AppendWithReceipt
+	record  *receipt.RecordEffect
 
-	plan            receiptrules.Plan
-	err             error
-	indexIncomplete bool   // AlreadyRecorded, and the sequence's constraint index is not complete
-	from            uint64 // the sequence's next number before the transaction; atomic, because the caller may return and read it while the transaction runs
+	plan receiptrules.Plan
+	err  error
+	// indexIncomplete is set if the request's receipt was already stored, and the index that enforces the unique
+	// constraints of the receipt's event sequence is not fully built.
+	indexIncomplete bool
+	// from is the event sequence's next event number before the transaction. Access it atomically, because the caller
+	// may give up and read it while the transaction runs.
+	from uint64
 }
 
-// Sequence returns the sequence that the request appends to. It returns false for the
-// record of an effect, which has no sequence.
+// Sequence returns the event sequence that the request appends to. It returns false if the request appends no events,
+// and only records that a job has performed an action.
 func (a *appendRequest) Sequence() (eventlog.Sequence, bool) {
 	if a.prepared == nil {
 		return eventlog.Sequence{}, false
@@ -131,8 +138,8 @@ func (a *appendRequest) Sequence() (eventlog.Sequence, bool) {
 	return a.prepared.Append.Sequence, true
 }
 
-// Key returns the key of the request's receipt. It returns false for an append without
-// a receipt.
+// Key returns the key of the request's receipt, the record that keeps a retried job from repeating an action. It
+// returns false for an append without a receipt.
 func (a *appendRequest) Key() (receipt.Key, bool) {
 	switch {
 	case a.with != nil:
@@ -143,10 +150,11 @@ func (a *appendRequest) Key() (receipt.Key, bool) {
 	return receipt.Key{}, false
 }
 
-// Partition implements [txn.Request].
+// Partition implements [txn.Request]. Appends are sharded by their namespace.
 func (a *appendRequest) Partition() string { return txn.NamespacePartition(a.namespace()) }
 
-// LockName implements [txn.Request].
+// LockName implements [txn.Request]. The name identifies the event sequence or, for a request without events, the job's
+// action that it records.
 func (a *appendRequest) LockName() string {
 	if q, ok := a.Sequence(); ok {
 		return notice(q)
@@ -154,7 +162,8 @@ func (a *appendRequest) LockName() string {
 	return notice(eventlog.Sequence{Namespace: a.record.Namespace}) + a.record.Occurrence + "\x1f" + a.record.Key.Effect
 }
 
-// Bytes implements [group.Member].
+// Bytes implements [group.Member]. It returns the size of the request's events and stored response, which counts
+// towards the size limit of a batch.
 func (a *appendRequest) Bytes() int {
 	switch {
 	case a.with != nil:
@@ -165,8 +174,9 @@ func (a *appendRequest) Bytes() int {
 	return a.prepared.Append.Size()
 }
 
-// decide sets the decision, and adds it to found and s, so that later requests of the
-// same transaction see it.
+// decide works out what the request must write, or why it is refused, and stores that in a.plan and a.err. It also
+// applies the result to found, the known deduplication receipts, and to s, the in-memory state of the event sequence,
+// so that later requests of the same transaction see it.
 func (a *appendRequest) decide(found receiptrules.Found, s *eventrules.Slice, changed, now time.Time) {
 	if s != nil {
 		atomic.StoreUint64(&a.from, s.Stored())
@@ -206,7 +216,8 @@ func (a *appendRequest) decide(found receiptrules.Found, s *eventrules.Slice, ch
 	}
 }
 
-// Writes reports whether the decision writes anything.
+// Writes reports whether the request has anything to write: it was neither refused nor a duplicate, and it has events
+// or a deduplication receipt.
 func (a *appendRequest) Writes() bool {
 	if a.err != nil || a.plan.AlreadyRecorded {
 		return false
@@ -215,18 +226,17 @@ func (a *appendRequest) Writes() bool {
 	return receipts || a.plan.Log.Appended.Count > 0
 }
 
-// Verdict implements [group.Member].
+// Verdict implements [group.Member]. It returns the error for the request's caller, or nil on success.
 func (a *appendRequest) Verdict() error { return a.err }
 
-// Fail makes err the verdict.
+// Fail discards the request's planned writes, and makes err the result that its caller gets.
 func (a *appendRequest) Fail(err error) {
 	a.plan = receiptrules.Plan{}
 	a.err = err
 }
 
-// UnknownOutcome returns the error for an unknown outcome: a
-// [*receipt.UnknownOutcomeError], or an [*eventlog.UnknownOutcomeError] if there is no
-// receipt.
+// UnknownOutcome wraps err in the error for a request that may or may not have been committed: a
+// [*receipt.UnknownOutcomeError], or an [*eventlog.UnknownOutcomeError] if the request stores no receipt.
 func (a *appendRequest) UnknownOutcome(err error) error {
 	if key, ok := a.Key(); ok {
 		return &receipt.UnknownOutcomeError{Key: key, Err: err}
@@ -265,27 +275,29 @@ func (a *appendRequest) namespace() countersign.Namespace {
 
 var moveSequence = table.Setting(&schema.SequenceTable.Table, "next")
 
-// An appendBatch is appends that are decided one after another and written together.
+// An appendBatch holds the append requests of one transaction. They are checked one after another, and written
+// together.
 type appendBatch struct {
 	rows      *txn.RowCache
 	keyMaker  txn.KeyMaker
 	appends   []*appendRequest
 	found     receiptrules.Found
 	sequences map[eventlog.Sequence]*openSequence
-	order     []*openSequence // by their first appends
+	order     []*openSequence // the values of sequences, in the order of each one's first append in the batch
 }
 
-// An openSequence is a sequence that appends are about to change.
+// An openSequence is the in-memory state of one event sequence while a batch appends to it.
 type openSequence struct {
 	touches []eventrules.Touch
-	touch   eventrules.Touch // all of them
+	touch   eventrules.Touch // the stored records that any of the appends depends on: the union of touches
 	key     int64
 	slice   eventrules.Slice
-	changed time.Time // when the definitions were changed last
-	claimed bool      // the claims were read
+	changed time.Time // when the definitions of event types and constraints last changed
+	claimed bool      // the unique-constraint entries that the appends depend on were already read
 }
 
-// executeAppends looks for unfinished drops only if the database drops namespaces in steps.
+// executeAppends returns the transaction body that executes a batch of appends. If the database deletes a namespace in
+// several transactions, the body also refuses appends to a namespace whose deletion is unfinished.
 func executeAppends(h *txn.Handle) txn.ExecuteFunc[*appendRequest] {
 	dropsInSteps := h.MaxDeletes > 0
 	return func(ctx context.Context, tx driver.Tx, appends []*appendRequest) error {
@@ -311,7 +323,7 @@ func executeAppends(h *txn.Handle) txn.ExecuteFunc[*appendRequest] {
 		if err != nil {
 			return err
 		}
-		if reserved { // somebody else may have created one before
+		if reserved { // another transaction may have created a missing sequence before we locked its name
 			if err := b.readSequences(ctx, tx); err != nil {
 				return err
 			}
@@ -349,8 +361,9 @@ func executeAppends(h *txn.Handle) txn.ExecuteFunc[*appendRequest] {
 	}
 }
 
-// readSequences locks the rows of the sequences, and reads those of their event stores, the
-// receipts, and the claims in sequences whose keys it knows.
+// readSequences locks the rows of the batch's event sequences. In the same call it reads the rows of their event
+// stores, the requests' deduplication receipts and, for sequences whose row keys are cached, the unique-constraint
+// entries that the appends depend on.
 func (b *appendBatch) readSequences(ctx context.Context, tx driver.Tx) error {
 	sequences := table.Find(schema.LockSequence)
 	stores := table.Find(schema.EventStoreByName)
@@ -411,8 +424,8 @@ func (b *appendBatch) readSequences(ctx context.Context, tx driver.Tx) error {
 	return nil
 }
 
-// reserveMissing reserves the names of sequences that don't exist. They can't be locked, but
-// what is decided here can rest on it that nobody creates them.
+// reserveMissing takes a named lock for each event sequence of the batch that doesn't exist yet, and reports whether
+// there was any. Such a sequence has no row to lock, but the batch may rely on no other transaction creating it.
 func (b *appendBatch) reserveMissing(ctx context.Context, tx driver.Tx) (reserved bool, err error) {
 	var missing []string
 	for _, s := range b.order {
@@ -420,7 +433,7 @@ func (b *appendBatch) reserveMissing(ctx context.Context, tx driver.Tx) (reserve
 			missing = append(missing, b.reservation(s.touch.Sequence))
 		}
 	}
-	slices.Sort(missing) // so that two transactions do not wait for each other
+	slices.Sort(missing) // a fixed lock order avoids deadlocks between transactions
 	for _, name := range missing {
 		if err := tx.Reserve(ctx, name); err != nil {
 			return false, err
@@ -429,7 +442,7 @@ func (b *appendBatch) reserveMissing(ctx context.Context, tx driver.Tx) (reserve
 	return len(missing) > 0, nil
 }
 
-// reservation returns the name that stands for a sequence.
+// reservation returns the name to lock for an event sequence that has no row yet.
 func (b *appendBatch) reservation(s eventlog.Sequence) string {
 	if !b.keyMaker.HasPartitions() {
 		return "sequence\x00" + notice(s)
@@ -437,7 +450,8 @@ func (b *appendBatch) reservation(s eventlog.Sequence) string {
 	return "sequence\x00" + txn.NamespacePartition(s.Namespace) + "\x00" + s.Name
 }
 
-// readRecords reads the claims and the concurrency scopes that the appends touch.
+// readRecords reads what the appends are checked against: the unique-constraint entries that are not read yet and, for
+// each optimistic concurrency check, the highest number of a matching event.
 func (b *appendBatch) readRecords(ctx context.Context, tx driver.Tx) error {
 	for _, s := range b.order {
 		if !s.slice.Exists {
@@ -461,7 +475,7 @@ func (b *appendBatch) readRecords(ctx context.Context, tx driver.Tx) error {
 	return nil
 }
 
-// write writes what the appends came to that were not refused.
+// write stores the results of the batch's accepted appends, and notifies the readers of the sequences with new events.
 func (b *appendBatch) write(ctx context.Context, tx driver.Tx, now time.Time) error {
 	created := table.Insert(schema.SequenceTable)
 	moved := table.Update(schema.SequenceTable, moveSequence)

@@ -15,7 +15,7 @@ import (
 // ErrImportUnfinished is the error of every request to a store that has imported only a part of an export.
 var ErrImportUnfinished = &store.UnusableError{Reason: "an import into this store is not finished: wait for it, or run it again"}
 
-// CheckImport returns ErrImportUnfinished if the store has only a part of an export.
+// CheckImport returns ErrImportUnfinished if an import into the store has begun and is not finished.
 func CheckImport(ctx context.Context, r driver.Reader) error {
 	run, err := txn.ReadProperty(ctx, r, schema.PropertyByName, schema.ImportProperty)
 	if run != "" {
@@ -24,43 +24,45 @@ func CheckImport(ctx context.Context, r driver.Reader) error {
 	return err
 }
 
-// importChecks remember that a store has found no unfinished import. An import begins only in an empty store, so the
+// importChecks remembers that a store has found no unfinished import. An import begins only in an empty store, so the
 // store checks before its first read and before its first transaction, and not again after a check has passed.
 type importChecks struct{ read, transaction atomic.Bool }
 
-// A Target is a store that can be imported into.
+// A Target is a store that exported data can be imported into.
 type Target struct {
-	DB       driver.Driver // without a guard
-	ForgetID func()        // is called when an import has replaced the store's id
+	DB       driver.Driver // the store's raw driver, which works even during an import
+	ForgetID func()        // drops the cached store id; called when an import has replaced that id
 
 	importChecks importChecks
 }
 
-// ResetChecks makes the next read and the next transaction check again. An import calls it when it begins.
+// ResetChecks makes the store's next read and next transaction check again for an unfinished import. An import calls it
+// when it begins.
 func (t *Target) ResetChecks() {
 	t.importChecks.read.Store(false)
 	t.importChecks.transaction.Store(false)
 }
 
-// Guard returns the store's driver, which refuses all requests while an import is unfinished.
+// Guard returns the store's driver in a wrapper that refuses all requests while an import is unfinished.
 func (t *Target) Guard() driver.Driver {
 	return importGuard{Driver: t.DB, passed: &t.importChecks}
 }
 
-// GuardJoined is Guard for the driver of a caller's transaction.
+// GuardJoined wraps db, the driver of a user's open transaction, so that it refuses all requests while an import is
+// unfinished.
 func (t *Target) GuardJoined(db driver.Driver) driver.Driver {
 	return importGuard{Driver: db, passed: &t.importChecks, joined: true}
 }
 
-// An importGuard is a driver that refuses all requests while an import is unfinished. Otherwise a message whose record
-// is not imported yet would be handled again.
+// An importGuard is a driver that refuses all requests while an import is unfinished. Otherwise a message whose
+// deduplication record is not imported yet would be handled again.
 type importGuard struct {
 	driver.Driver
 	passed *importChecks
-	joined bool // the driver is that of a user's transaction
+	joined bool // the wrapped driver works inside a user's open transaction
 }
 
-// Read implements [driver.Reader].
+// Read implements [driver.Reader]. It fails while an import is unfinished.
 func (g importGuard) Read(ctx context.Context, reads ...*driver.Read) error {
 	if !g.passed.read.Load() {
 		if err := CheckImport(ctx, g.Driver); err != nil {
@@ -80,12 +82,14 @@ func (g importGuard) Writable(ctx context.Context) error {
 	return g.checkTransaction(ctx, g.Driver)
 }
 
-// Transact implements [driver.Driver].
+// Transact implements [driver.Driver]. It fails while an import is unfinished.
 func (g importGuard) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
 	if g.passed.transaction.Load() {
 		return g.Driver.Transact(ctx, body)
 	}
-	if g.joined { // the driver may have to take its write lock before anything is read
+	if g.joined {
+		// Check inside Transact, because the driver of a user's transaction may have to take its write lock before
+		// anything is read.
 		return g.Driver.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
 			if err := g.checkTransaction(ctx, tx); err != nil {
 				return err
@@ -93,7 +97,8 @@ func (g importGuard) Transact(ctx context.Context, body func(context.Context, dr
 			return body(ctx, tx)
 		})
 	}
-	// Check outside the transaction, because no statement may come before a guess: see [driver.Guesser].
+	// Check for an import outside the transaction, because body may use an optimistic write ([driver.Guesser]), which
+	// must be the transaction's first statement.
 	if err := g.checkTransaction(ctx, g.Driver); err != nil {
 		return err
 	}

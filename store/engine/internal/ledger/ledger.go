@@ -18,22 +18,26 @@ import (
 var (
 	evidenceOf       = table.NewQuery(schema.EvidenceTable, "message_key", "", table.Confirmed)
 	lockEvidence     = table.With(evidenceOf, table.Locked)
-	peekEvidence     = table.With(evidenceOf) // neither locks nor waits for a standby
+	peekEvidence     = table.With(evidenceOf) // takes no lock, and does not wait for a standby's confirmation
 	evidenceAfter    = table.NewQuery(schema.EvidenceTable, "", "message_key")
 	evidenceByExpiry = table.NewQuery(schema.EvidenceTable, "", "expires_at message_key")
 	refusedByExpiry  = table.NewQuery(schema.RefusedTable, "", "expires_at message_key delivery")
 )
 
-// Ledger implements [ack.Ledger] and [ack.Operations]. A nil *Ledger behaves like a closed store.
+// Ledger stores how far each consumed message has been processed, so that a consumer knows when to acknowledge it. It
+// implements [ack.Ledger] and [ack.Operations]. A nil *Ledger behaves like a closed store.
 type Ledger struct {
 	db         driver.Driver
 	batcher    txn.Executor
-	settlement *countersign.Settlement // of a transaction, or nil
+	settlement *countersign.Settlement // tells whether the user's transaction has committed; nil outside of one
 	handle     *txn.Handle
-	awaited    atomic.Pointer[AwaitedHandoffs] // what the latest pass of retention has found
+	// awaited caches the outbox messages whose outcomes consumed messages still wait for, as the latest pruning pass
+	// found them.
+	awaited atomic.Pointer[AwaitedHandoffs]
 }
 
-// New returns the ledger of a handle.
+// New returns the [Ledger], which tracks the processing of consumed messages, for the store or transaction that h
+// stands for.
 func New(h *txn.Handle, cache *Cache) *Ledger {
 	return &Ledger{
 		db:         h.DB,
@@ -47,15 +51,18 @@ func (l *Ledger) check(ctx context.Context, err error) error {
 	return txn.CheckCall(ctx, l == nil, err)
 }
 
-// A Cache has the records that were written last, by their keys. Most are read again soon, and decoding takes long.
+// A Cache holds recently written message processing records in decoded form, by message key. Most records are read
+// again soon, and decoding is slow.
 type Cache struct {
 	mu      sync.Mutex
 	records map[string]cachedRecord
 
-	leases clockjump.Leases // has its own lock
+	// leases detects abandoned leases on messages that were written while the clock was ahead. It has its own lock, so
+	// mu does not guard it.
+	leases clockjump.Leases
 }
 
-// A cachedRecord counts only for a row that has its text.
+// A cachedRecord is a decoded record with its encoded text. It is valid only while the stored row has the same text.
 type cachedRecord struct {
 	text   string
 	record ack.Record
@@ -72,7 +79,7 @@ func (c *Cache) add(row schema.EvidenceRow, r ack.Record) {
 	c.records[row.Key] = cachedRecord{row.Record, r}
 }
 
-// record returns the record of a row.
+// record returns the decoded form of the message processing record in row, from the cache if the row is unchanged.
 func (c *Cache) record(row schema.EvidenceRow, now time.Time) (ack.Record, error) {
 	c.mu.Lock()
 	cached, known := c.records[row.Key]

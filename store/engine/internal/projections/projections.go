@@ -22,13 +22,14 @@ var (
 	readAllRows = checkpointQueries{observer: schema.ObserverByName, paged: schema.PagedOf, whole: checkpointOf, pages: schema.PagesOf, owner: schema.OwnerByID}
 )
 
-// Projections implements [projection.Store]. A nil *Projections behaves like a closed store.
+// Projections stores the checkpoints of projections (read models): how far each has read an object's events, and the
+// entries derived from them. It implements [projection.Store]. A nil *Projections behaves like a closed store.
 type Projections struct {
 	db   driver.Driver
 	rows *txn.RowCache
 }
 
-// New returns the projections of a handle.
+// New returns the storage of projection checkpoints for the store or transaction that h stands for.
 func New(h *txn.Handle) *Projections {
 	return &Projections{db: h.DB, rows: h.Rows}
 }
@@ -37,7 +38,8 @@ func (p *Projections) check(ctx context.Context, err error) error {
 	return txn.CheckCall(ctx, p == nil, err)
 }
 
-// ReadProgress implements [projection.Store].
+// ReadProgress implements [projection.Store]. It returns a projection's checkpoint for one source object (the owner),
+// together with that object's current position.
 func (p *Projections) ReadProgress(ctx context.Context, req projection.ReadProgress) (projection.Progress, error) {
 	if err := p.check(ctx, req.Check()); err != nil {
 		return projection.Progress{}, err
@@ -56,7 +58,9 @@ func (p *Projections) ReadProgress(ctx context.Context, req projection.ReadProgr
 	return projection.Progress{Head: head, Checkpoint: stored.newest()}, err
 }
 
-// readCheckpoint reads no more rows than the request needs. All that it returns are of its last read.
+// readCheckpoint reads a projection's checkpoint, and skips the extra rows (pages) of a large checkpoint unless req
+// needs them. It may read several times, but all returned rows come from the last read, so they are consistent. isPaged
+// reports that the checkpoint has pages, which req asked to skip.
 func (p *Projections) readCheckpoint(ctx context.Context, req projection.ReadProgress) (stored *storedCheckpoint, isPaged bool, err error) {
 	if req.SkipPages {
 		stored, err = readPagedHead.read(ctx, p.db, req.Projection, req.Owner)
@@ -74,7 +78,8 @@ func (p *Projections) readCheckpoint(ctx context.Context, req projection.ReadPro
 	return stored, false, err
 }
 
-// SaveCheckpoint implements [projection.Store].
+// SaveCheckpoint implements [projection.Store]. It stores a projection's new checkpoint for one source object, if the
+// stored checkpoint is still at the position req.From.
 func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveCheckpoint) error {
 	if err := p.check(ctx, req.Check()); err != nil {
 		return err
@@ -82,7 +87,8 @@ func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveChe
 	if len(req.Steps) > 0 {
 		return p.change(ctx, req.Projection, func(ctx context.Context, tx driver.Tx) error { return saveIncrementally(ctx, tx, req) })
 	}
-	// The observer is not locked, or the checkpoints of all owners would wait for each other. Only new pages need that.
+	// Normally don't lock the projection's own row (its observer), or the checkpoints of all its source objects would
+	// wait for each other. Only a checkpoint so large that it is split into new page rows needs that lock.
 	queries := checkpointQueries{observer: schema.ObserverByName, paged: lockPaged, whole: lockCheckpointHead}
 	if req.Fence != 0 && schema.SizeOfEntries(req.Checkpoint.Entries) > maxUnpagedBytes {
 		queries.observer = schema.LockObserver
@@ -90,7 +96,9 @@ func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveChe
 	}
 	return p.change(ctx, req.Projection, func(ctx context.Context, tx driver.Tx) error {
 		stored, err := queries.read(ctx, tx, req.Projection, req.Owner)
-		if err == nil && queries.owner == nil && stored.arePagesAhead() { // they don't count if the owner is erased
+		if err == nil && queries.owner == nil && stored.arePagesAhead() {
+			// The checkpoint's page rows are newer than its single row, but are void if their source object (the owner)
+			// was erased. Read again with the owner's row to find out.
 			withOwner := queries
 			withOwner.owner = schema.OwnerByID
 			stored, err = withOwner.read(ctx, tx, req.Projection, req.Owner)
@@ -112,7 +120,7 @@ func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveChe
 	})
 }
 
-// DropProjection implements [projection.Store].
+// DropProjection implements [projection.Store]. It deletes a projection with all its checkpoints.
 func (p *Projections) DropProjection(ctx context.Context, name string) error {
 	if err := p.check(ctx, countersign.CheckIdentity("projection", name)); err != nil {
 		return err
@@ -128,7 +136,8 @@ func (p *Projections) DropProjection(ctx context.Context, name string) error {
 	})
 }
 
-// ReadLatest implements [projection.Store].
+// ReadLatest implements [projection.Store]. It returns the latest values of one stateful object (the owner) that were
+// written after the position req.After.
 func (p *Projections) ReadLatest(ctx context.Context, req projection.ReadLatest) ([]durable.LatestValue, error) {
 	if err := p.check(ctx, req.Check()); err != nil {
 		return nil, err

@@ -20,19 +20,24 @@ import (
 
 var lockSchedule = table.NewQuery(schema.ScheduleTable, "queue_key schedule_id", "", table.Locked)
 
-// A Scheduler stores the schedules of one handle, and records their ticks.
+// A Scheduler stores cron schedules, and enqueues a job for each time that a schedule is due. It belongs to one store
+// or one transaction.
 type Scheduler struct {
 	handle   *txn.Handle
 	cache    *Cache
 	views    *jobqueue.Views
 	recorder Recorder
-	own      *ownSchedules // of the store handle, also in its transactions
+	// own remembers the schedules that this program has set, to detect two calls that use the same id by mistake. A
+	// store shares it with its transactions.
+	own *ownSchedules
 
-	problems   *problems
-	knownTwins *sync.Map // has the keys of the schedules whose twins this handle has reported
+	problems *problems
+	// knownTwins has the keys of the schedules that were already reported as duplicates of another schedule: same
+	// queue, job kind, times and payload, but another id.
+	knownTwins *sync.Map
 }
 
-// New returns the scheduler of a handle.
+// New returns the scheduler for the store or transaction that h stands for.
 func New(h *txn.Handle, cache *Cache, views *jobqueue.Views, recorder Recorder) Scheduler {
 	return Scheduler{
 		handle: h, cache: cache, views: views, recorder: recorder,
@@ -40,10 +45,12 @@ func New(h *txn.Handle, cache *Cache, views *jobqueue.Views, recorder Recorder) 
 	}
 }
 
-// Join makes the scheduler of a transaction share with that of its store which schedules the program has set.
+// Join makes sc, the scheduler of a transaction, share its store's list of the schedules that this program has set.
+// parent is the store's scheduler.
 func (sc *Scheduler) Join(parent *Scheduler) { sc.own = parent.own }
 
-// scheduleNotice wakes the workers of an event store, so that they look at their schedules.
+// scheduleNotice returns the notification text that makes workers read their schedules again. It reaches the workers of
+// one event store, which is a named set of job kinds and queues.
 func scheduleNotice(eventStore string) string { return "schedules\x1f" + eventStore }
 
 func scheduleSubject(scope countersign.Scope, id string) string {
@@ -58,12 +65,13 @@ type scheduleKey struct {
 
 func keyOfSchedule(row schema.ScheduleRow) scheduleKey { return scheduleKey{row.Queue, row.ID} }
 
-// scheduleAt returns the look-up for a schedule.
+// scheduleAt returns a row with only the primary key set, for querying a schedule.
 func scheduleAt(queue int64, id string) schema.ScheduleRow {
 	return schema.ScheduleRow{Queue: queue, ScheduleStatus: occurrence.ScheduleStatus{Schedule: occurrence.Schedule{ID: id}}}
 }
 
-// tickAlike reports whether two schedules have the same times, however they spell them.
+// tickAlike reports whether two schedules fire at the same times, even if their cron expressions are written
+// differently.
 func tickAlike(a, b occurrence.Schedule) bool {
 	if a.Cron == b.Cron && a.TimeZone == b.TimeZone {
 		return true
@@ -73,7 +81,8 @@ func tickAlike(a, b occurrence.Schedule) bool {
 	return errFirst == nil && errSecond == nil && first.Equal(second)
 }
 
-// Remove is [occurrence.Schedules.RemoveSchedule] for a checked request.
+// Remove deletes a schedule, if it exists. It implements [occurrence.Schedules.RemoveSchedule] for a request that is
+// already validated.
 func (sc *Scheduler) Remove(ctx context.Context, req occurrence.RemoveSchedule) error {
 	return jobqueue.Change(ctx, sc.handle.DB, "remove schedule", func(ctx context.Context, tx driver.Tx) error {
 		scope := cmp.Or(req.Scope, countersign.DefaultScope())
@@ -97,7 +106,8 @@ func (sc *Scheduler) Remove(ctx context.Context, req occurrence.RemoveSchedule) 
 	})
 }
 
-// List is [occurrence.Schedules.ListSchedules] for a checked request.
+// List returns the schedules of the queues that scope names. It implements [occurrence.Schedules.ListSchedules] for a
+// request that is already validated.
 func (sc *Scheduler) List(ctx context.Context, scope countersign.Scope) ([]occurrence.ScheduleStatus, error) {
 	queue := jobqueue.FindQueues(scope)
 	if err := sc.handle.DB.Read(ctx, &queue.Read); err != nil {
@@ -117,28 +127,34 @@ func (sc *Scheduler) List(ctx context.Context, scope countersign.Scope) ([]occur
 	return all, nil
 }
 
-// A Recorder turns ticks into jobs. Package jobs implements it with the batch that records all other jobs.
+// A Recorder enqueues the jobs of schedules that are due. Package jobs implements it with the same batch code that
+// enqueues all other jobs.
 type Recorder interface {
-	// RegisterTriggers is that of [trigger.Store].
+	// RegisterTriggers registers job kinds, like the method of [trigger.Store] with the same name.
 	RegisterTriggers(ctx context.Context, req trigger.RegisterTriggers) (trigger.Registered, error)
-	// CachedTriggers returns those of the triggers that are registered. Their revisions can be outdated.
+	// CachedTriggers returns the definitions of the registered job kinds among ids. They can come from a cache, so
+	// their revisions can be outdated.
 	CachedTriggers(ctx context.Context, eventStore string, ids []string) (map[string]jobqueue.CompiledTrigger, error)
-	// ReloadTriggers is CachedTriggers with the newest revisions.
+	// ReloadTriggers returns the newest definitions of the registered job kinds among ids, bypassing the cache.
 	ReloadTriggers(ctx context.Context, eventStore string, ids []string) (map[string]jobqueue.CompiledTrigger, error)
-	// Record writes the jobs in tx, and sets the results of each recording. Its own error is the database's.
+	// Record enqueues the jobs of each recording in tx, and stores the results or the error in that recording. Record
+	// itself returns only database errors.
 	Record(ctx context.Context, tx driver.Tx, recordings []*Recording) error
 }
 
-// A Recording is the jobs for some ticks of one schedule.
+// A Recording is a request to enqueue the jobs for one or more due times of one schedule, together with its results.
 type Recording struct {
-	Scope    countersign.Scope
-	Cause    countersign.Subject
-	Trace    string
-	Label    datasubject.Label // of the schedule
-	Records  []queuerules.Prepared
-	Triggers map[string]jobqueue.CompiledTrigger // that the records were checked with
-	IsJoined bool                                // it runs in a user's transaction
+	Scope   countersign.Scope
+	Cause   countersign.Subject
+	Trace   string
+	Label   datasubject.Label // the schedule's data subject and tenant, as hashes for erasure
+	Records []queuerules.Prepared
+	// Triggers has the definitions of the job kinds that Records were validated against.
+	Triggers map[string]jobqueue.CompiledTrigger
+	IsJoined bool // the jobs are enqueued in a user's transaction
 
-	Results     []occurrence.Recorded // one for each record, unless there is an error
-	txn.Outcome                       // its error is [jobqueue.ErrTriggerChanged] if a trigger has a newer revision
+	Results []occurrence.Recorded // one result for each job in Records, unless there is an error
+	// Outcome has the error [jobqueue.ErrTriggerChanged] if a job kind's definition has changed since the jobs were
+	// validated.
+	txn.Outcome
 }

@@ -25,8 +25,9 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// sealedMark is the first byte of encrypted data. JSON never begins with it. After it come the length of the subject, the subject, the
-// first 8 bytes of the key's SHA-256, a nonce, and the data in AES-GCM.
+// sealedMark is the first byte of encrypted data. JSON never begins with it. It is followed by the length of the data
+// subject (the person whose key was used), the data subject, the first 8 bytes of the key's SHA-256, a nonce, and the
+// AES-GCM ciphertext.
 const sealedMark = 1
 
 const (
@@ -34,22 +35,27 @@ const (
 	nonceBytes = 12
 	keyBytes   = schema.SubjectKeyBytes
 
-	keyMemory = time.Minute // how long a process remembers a key
-	mostKeys  = 10_000      // that a process remembers
+	keyMemory = time.Minute // how long a process caches a decryption key
+	mostKeys  = 10_000      // the maximum number of cached decryption keys
 )
 
-// A Sealer encrypts and decrypts personal data for a handle, or for one of its transactions.
+// A Sealer encrypts and decrypts personal data with one key per person (data subject). It belongs to one store or one
+// transaction.
 type Sealer struct {
 	*Keyring
-	db     driver.Driver // nil in a transaction of the engine, which only decrypts
+	db     driver.Driver // nil in a sealer made by Within, which only decrypts
 	reader driver.Reader
 
-	inTx      bool
-	port      port.Port                 // of the handle; nil in a transaction of the engine, which has no once.In
-	boundInTx atomic.Pointer[txBinding] // see noteBound
+	inTx bool
+	// port gives access to the savepoints of a user's transaction. It is nil in a sealer made by Within, because
+	// once.In sets no savepoints in the engine's own transactions.
+	port port.Port
+	// boundInTx is set once this transaction has read or written the row that ties the database to its key store. Until
+	// the commit, that knowledge holds only for the transaction: see noteBound.
+	boundInTx atomic.Pointer[txBinding]
 }
 
-// NewSealer returns the sealer of a handle.
+// NewSealer returns a [Sealer], which encrypts personal data with keys, for the store or transaction that h stands for.
 func NewSealer(h *txn.Handle, keys *Keyring) *Sealer {
 	return &Sealer{
 		Keyring: keys,
@@ -60,31 +66,36 @@ func NewSealer(h *txn.Handle, keys *Keyring) *Sealer {
 	}
 }
 
-// A Keyring is the [countersign.KeyStore] of a handle, and what the handle remembers of it.
+// A Keyring holds a store's source of encryption keys, a [countersign.KeyStore], with a cache of its keys. It also
+// remembers whether the database is known to belong to that key store.
 type Keyring struct {
-	store countersign.KeyStore // nil encrypts nothing
+	store countersign.KeyStore // nil if encryption is off
 
-	mu      sync.Mutex
-	keys    map[string]knownKey // to decrypt, by subject and id: a subject whose key was destroyed can have a new one
+	mu sync.Mutex
+	// keys caches decryption keys by data subject and key id. The id is needed because a data subject whose key was
+	// destroyed can have a new one.
+	keys    map[string]knownKey
 	binding bindingState
 }
 
 type knownKey struct {
-	key   []byte // nil if it was destroyed
+	key   []byte // nil if the key was destroyed to erase its data
 	until time.Time
 }
 
-// NewKeyring returns an empty keyring. keys can be nil.
+// NewKeyring returns a [Keyring] for the key store keys, with an empty key cache. If keys is nil, nothing is encrypted.
 func NewKeyring(keys countersign.KeyStore) *Keyring {
 	return &Keyring{store: keys, keys: map[string]knownKey{}}
 }
 
-// Within returns the sealer that decrypts in a transaction of the engine.
+// Within returns a decrypt-only Sealer that shares the keys of s, and reads through tx, a transaction that the engine
+// itself has begun.
 func (s *Sealer) Within(tx driver.Tx) *Sealer {
 	return &Sealer{Keyring: s.Keyring, reader: tx, inTx: true}
 }
 
-// ask returns the key that a subject has now.
+// ask fetches the current encryption key of a person (data subject) from the key store, bypassing the cache. If there
+// is none, it has one created if create is set, and otherwise returns nil.
 func (k *Keyring) ask(ctx context.Context, subject string, create bool) ([]byte, error) {
 	key, err := k.store.SubjectKey(ctx, subject, create)
 	if err == nil && len(key) != keyBytes && (create || key != nil) {
@@ -96,7 +107,8 @@ func (k *Keyring) ask(ctx context.Context, subject string, create bool) ([]byte,
 	return key, nil
 }
 
-// askFor returns the key of a ciphertext, or nil if the key store does not have it.
+// askFor fetches the key that c was encrypted with, bypassing the cache. It returns nil if the key store does not have
+// that key.
 func (k *Keyring) askFor(ctx context.Context, c ciphertext) ([]byte, error) {
 	key, err := k.ask(ctx, c.subject, false)
 	if err != nil || !bytes.Equal(idOfKey(key), c.keyID) {
@@ -105,7 +117,8 @@ func (k *Keyring) askFor(ctx context.Context, c ciphertext) ([]byte, error) {
 	return key, nil
 }
 
-// keyFor returns the key of a ciphertext, or nil if it was destroyed.
+// keyFor returns the key that c was encrypted with, from the cache or else the key store. It returns nil if that key
+// was destroyed.
 func (s *Sealer) keyFor(ctx context.Context, c ciphertext) ([]byte, error) {
 	name := c.keyName()
 	s.mu.Lock()
@@ -136,12 +149,13 @@ func idOfKey(key []byte) []byte {
 }
 
 func newCipher(key []byte) cipher.AEAD {
-	block, _ := aes.NewCipher(key) // it has the right length
+	block, _ := aes.NewCipher(key) // can't fail, because Keyring.ask has checked the key's length
 	aead, _ := cipher.NewGCM(block)
 	return aead
 }
 
-// Seal encrypts data of a subject. It always asks for the key: what is encrypted with a destroyed one is lost.
+// Seal replaces each value in all by its encryption with the key of subject, the person whom the data is about. It does
+// nothing for an empty subject. It never uses a cached key, because data encrypted with a destroyed key is lost.
 func (s *Sealer) Seal(ctx context.Context, subject string, all ...*[]byte) error {
 	if subject == "" {
 		return nil
@@ -167,7 +181,8 @@ func (s *Sealer) Seal(ctx context.Context, subject string, all ...*[]byte) error
 // IsSealed reports whether stored data is encrypted.
 func IsSealed(data []byte) bool { return len(data) > 0 && data[0] == sealedMark }
 
-// open returns the data that seal was given. If its key was destroyed, erased is true.
+// open decrypts data that Seal has encrypted, and returns unencrypted data as it is. erased is true if the key was
+// destroyed.
 func (s *Sealer) open(ctx context.Context, data []byte) (plain []byte, erased bool, err error) {
 	if !IsSealed(data) {
 		return data, false, nil
@@ -194,16 +209,16 @@ func (s *Sealer) open(ctx context.Context, data []byte) (plain []byte, erased bo
 	return plain, false, nil
 }
 
-// A ciphertext is the parts of encrypted data: see sealedMark.
+// A ciphertext is an encrypted value, parsed into its parts. The comment of sealedMark describes the stored format.
 type ciphertext struct {
 	subject            string
 	keyID, nonce, body []byte
-	header             []byte // all that comes before the nonce
+	header             []byte // all bytes before the nonce, which AES-GCM authenticates as additional data
 }
 
 func (c ciphertext) keyName() string { return c.subject + string(c.keyID) }
 
-// parseCiphertext returns false if the data is not encrypted, or is damaged.
+// parseCiphertext splits an encrypted value into its parts. It returns false if data is not encrypted, or is damaged.
 func parseCiphertext(data []byte) (ciphertext, bool) {
 	if !IsSealed(data) {
 		return ciphertext{}, false
@@ -220,7 +235,8 @@ func parseCiphertext(data []byte) (ciphertext, bool) {
 
 var errDamaged = &store.UnusableError{Reason: "encrypted data is damaged"}
 
-// SealEvents returns the append with the contents that are stored.
+// SealEvents returns the append request p with the content of each event that names a person (data subject) encrypted.
+// It does not modify p. Without a key store, the contents stay unencrypted.
 func (s *Sealer) SealEvents(ctx context.Context, p *eventrules.Prepared) (*eventrules.Prepared, error) {
 	if !slices.ContainsFunc(p.Append.Events, func(e eventlog.Event) bool { return e.Subject != "" }) {
 		return p, nil
@@ -230,7 +246,7 @@ func (s *Sealer) SealEvents(ctx context.Context, p *eventrules.Prepared) (*event
 	}
 	sealed := *p
 	sealed.Append.Events = slices.Clone(p.Append.Events)
-	contents := map[string][]*[]byte{} // by subject
+	contents := map[string][]*[]byte{} // the events' contents, grouped by the data subject whose key encrypts them
 	for i, e := range sealed.Append.Events {
 		contents[e.Subject] = append(contents[e.Subject], &sealed.Append.Events[i].Content)
 	}
@@ -242,7 +258,8 @@ func (s *Sealer) SealEvents(ctx context.Context, p *eventrules.Prepared) (*event
 	return &sealed, nil
 }
 
-// OpenEvents decrypts the contents of events that were read.
+// OpenEvents decrypts the contents of stored events in place. An event whose key was destroyed is marked as Erased, and
+// gets the content null.
 func (s *Sealer) OpenEvents(ctx context.Context, events []eventlog.Recorded) error {
 	for i := range events {
 		e := &events[i]
@@ -260,7 +277,8 @@ func (s *Sealer) OpenEvents(ctx context.Context, events []eventlog.Recorded) err
 	return nil
 }
 
-// OpenReceipts decrypts the responses of receipts that were read.
+// OpenReceipts decrypts, in place, the responses stored in receipts, the records of actions that jobs have performed. A
+// receipt whose key was destroyed is marked as Erased.
 func (s *Sealer) OpenReceipts(ctx context.Context, all []receipt.Receipt) error {
 	for i := range all {
 		r := &all[i]
