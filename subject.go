@@ -6,23 +6,40 @@ import (
 	"strings"
 )
 
-// A Subject names a record for operators, as in "job/8f0c…" or "effect/order-42/ship". The command countersign prints and accepts
-// these names.
+// A Subject is the name by which operators refer to a stored record, such as "job/8f0c…" for a job or
+// "effect/order-42/ship" for an outbox message. The countersign CLI prints and accepts these names.
 type Subject string
 
-// The kinds of subjects. The comment of each lists the names that follow the kind in a [Subject].
+// The kinds of records that a [Subject] can name. A Subject is the kind followed by the names that identify the record,
+// separated by slashes. Each constant's comment lists those names, in order.
 const (
-	MessageSubject   = "message"   // a message of once.Do: the handler and the message's id
-	OwnerSubject     = "owner"     // the owner's id
-	EffectSubject    = "effect"    // the owner and the effect's id
-	JobSubject       = "job"       // the job's id
-	TriggerSubject   = "trigger"   // the event store, the namespace or "" for the application's queue, and the trigger
-	DeliverySubject  = "delivery"  // a delivery of package ack: the key of its record
-	PartitionSubject = "partition" // the event store, namespace and sequence, the observer, and the source
-	ScheduleSubject  = "schedule"  // the event store and the namespace as for a trigger, and the schedule's id
+	// MessageSubject is the kind for an incoming message that once.Do has handled. The handler's name and the message's
+	// id follow it.
+	MessageSubject = "message"
+	// OwnerSubject is the kind for an owner, an object with its own stored state, such as an order. The owner's id
+	// follows it.
+	OwnerSubject = "owner"
+	// EffectSubject is the kind for an outbox message (an effect). The id of the object that has sent the message (its
+	// owner) and the message's id follow it.
+	EffectSubject = "effect"
+	// JobSubject is the kind for a job. The job's id follows it.
+	JobSubject = "job"
+	// TriggerSubject is the kind for a job kind (a trigger) in one queue. Three names follow it: the queue's event
+	// store, its namespace or "" for the application-wide queue, and the job kind.
+	TriggerSubject = "trigger"
+	// DeliverySubject is the kind for a broker message that a consumer of package ack has received. The key under which
+	// the consumer tracks the message follows it.
+	DeliverySubject = "delivery"
+	// PartitionSubject is the kind for the events of one source, as one consumer of an event log (an observer) handles
+	// them. Five names follow it: the event store, the namespace, the event sequence, the observer and the source.
+	PartitionSubject = "partition"
+	// ScheduleSubject is the kind for a job schedule. Three names follow it: the event store of the schedule's queue,
+	// the queue's namespace or "" for the application-wide queue, and the schedule's id.
+	ScheduleSubject = "schedule"
 )
 
-// NewSubject joins a kind and its names into a subject. Each name is escaped like a segment of a URL path.
+// NewSubject returns the name by which operators refer to a record, such as "job/ID". It joins the record's kind and
+// its identifying names with slashes, and escapes each name like a segment of a URL path.
 func NewSubject(kind string, names ...string) Subject {
 	var b strings.Builder
 	b.WriteString(kind)
@@ -33,7 +50,8 @@ func NewSubject(kind string, names ...string) Subject {
 	return Subject(b.String())
 }
 
-// Parse returns the kind and the names of a subject. If s is not a subject, the error is a [*MalformedError].
+// Parse splits a record name such as "job/ID" into the record's kind and its unescaped identifying names. If s does not
+// have that form, the error is a [*MalformedError].
 func (s Subject) Parse() (kind string, names []string, err error) {
 	parts := strings.Split(string(s), "/")
 	counts := map[string]int{MessageSubject: 2, OwnerSubject: 1, EffectSubject: 2, JobSubject: 1, TriggerSubject: 3, DeliverySubject: 1, PartitionSubject: 5, ScheduleSubject: 3}
@@ -52,14 +70,15 @@ func (s Subject) Parse() (kind string, names []string, err error) {
 
 type causeKey struct{}
 
-// WithCause returns a context for handling a message, a job or a delivery. Jobs that are recorded with it, and outbox messages that
-// are sent with it, store this subject as their cause, so that operators see why they exist. The library calls it for your handlers
-// and observers.
+// WithCause returns a context for handling the message, job or delivery that cause names. Jobs that are enqueued with
+// this context, and outbox messages that are sent with it, store that name as their cause, so that operators see why
+// they exist. The library calls WithCause for your handlers and event observers.
 func WithCause(ctx context.Context, cause Subject) context.Context {
 	return context.WithValue(ctx, causeKey{}, cause)
 }
 
-// CauseOf returns the cause that [WithCause] has set in ctx, or "".
+// CauseOf returns the name of the message, job or delivery that is being handled with ctx, as [WithCause] has set it,
+// or "".
 func CauseOf(ctx context.Context) Subject {
 	cause, _ := ctx.Value(causeKey{}).(Subject)
 	return cause

@@ -1,9 +1,10 @@
-// Package datasubject labels work with the person that it is about (its data subject) and with the tenant that it runs
-// for, so that an erasure finds their records without a search.
+// Package datasubject labels jobs, messages and other work with the person that the work is about (its data subject)
+// and with the tenant that it runs for. An erasure, which deletes a person's or a tenant's data, then finds their
+// records without a search.
 //
 // A program names a data subject, and only the hash of that name is passed on, in a [Label]. The store writes the label
-// in the same transaction as the record. A claim reads it back, and the runner puts it into the context of the user's
-// function. So the records that this function creates inherit the label.
+// in the same transaction as the record. A claim reads the label back, and the worker or other consumer puts it into
+// the context of the user's handler. So the records that the handler creates inherit the label.
 package datasubject
 
 import (
@@ -18,14 +19,17 @@ import (
 // HashDigits is the length of each hash in a [Label], in hexadecimal digits.
 const HashDigits = 32
 
-// A Label has the hashes by which an erasure finds a record. Each can be empty.
+// A Label is stored with a record, and has the hashes of the person (Subject) and the tenant that the record is about.
+// A request to erase that person's or tenant's data finds the record by these hashes. Each can be empty.
 type Label struct {
 	Subject string
-	Tenant  string // finds the work that a tenant has caused outside of its own namespace
+	// Tenant is the tenant's hash. Erasing the tenant uses it to find work that the tenant has caused outside of its
+	// own namespace.
+	Tenant string
 }
 
-// Hash returns the hash of a data subject's name, or "" for an empty name. It ignores white space at both ends, which
-// is easily pasted by accident. The hash is stored, so it must never change.
+// Hash returns the hash of the name of a data subject (the person that a record is about), or "" for an empty name. It
+// ignores white space at both ends, which is easily pasted by accident. The hash is stored, so it must never change.
 func Hash(subject string) string {
 	subject = strings.TrimSpace(subject)
 	if subject == "" {
@@ -34,9 +38,10 @@ func Hash(subject string) string {
 	return digest.Of("countersign/data-subject/v1", subject)[:HashDigits]
 }
 
-// HashInherited derives a second hash from a data subject's [Hash], or returns "" for "". It labels work that has only
-// inherited the subject, from an event or through a key that names it. An erasure waits for such work, and does not
-// cancel it. The hash is stored, so it must never change.
+// HashInherited derives a second hash from a person's [Hash], or returns "" for "". The second hash labels work that
+// was not explicitly marked as being about that person, but has inherited the person from an event, or through a key
+// that contains the person's name. Erasing the person's data waits for such work, and does not cancel it. The hash is
+// stored, so it must never change.
 func HashInherited(hash string) string {
 	if hash == "" {
 		return ""
@@ -44,15 +49,17 @@ func HashInherited(hash string) string {
 	return digest.Of("countersign/event-subject/v1", hash)[:HashDigits]
 }
 
-// HashTenant returns the hash of a tenant. For an outbox message, which does not know its event store, pass "" as
-// eventStore. The hash is stored, so it must never change.
+// HashTenant returns the hash that identifies a tenant in a [Label]. A tenant is a namespace within an event store (a
+// named set of namespaces). For an outbox message, which does not know its event store, pass "" as eventStore. The hash
+// is stored, so it must never change.
 func HashTenant(eventStore, namespace string) string {
 	return digest.Of("countersign/tenant/v1", eventStore, namespace)[:HashDigits]
 }
 
-// AsCreator returns the label to store on an owner or a schedule that was created by work labelled l. Other people can
-// share such a record, so an erasure only lists it. The hashes differ from those of l, because older releases, which
-// don't know these labels, would otherwise refuse to erase l. The hashes are stored, so they must never change.
+// AsCreator returns the label to store on a schedule, or on an owner (a stateful object such as an order), that was
+// created by work labelled l. Other people can share such a record, so erasing the data of l's person or tenant only
+// lists the record, and does not delete it. The hashes differ from those of l, because older releases, which don't know
+// creator labels, would otherwise refuse to erase l. The hashes are stored, so they must never change.
 func (l Label) AsCreator() Label {
 	hashOf := func(hash string) string {
 		if hash == "" {
@@ -70,8 +77,8 @@ func IsHash(text string) bool {
 
 const textPrefix = "countersign.label:"
 
-// Text encodes the label as one string, for a claim, for the network, or for a row of the table new_jobs. It returns ""
-// for the zero label.
+// Text encodes the label's two hashes as one string, which can be returned with claimed work, sent over the network, or
+// stored in a row of the table new_jobs. It returns "" for the zero label.
 func (l Label) Text() string {
 	if l == (Label{}) {
 		return ""
@@ -79,7 +86,7 @@ func (l Label) Text() string {
 	return textPrefix + l.Subject + "/" + l.Tenant
 }
 
-// Parse is the inverse of [Label.Text]. For any other text, it returns the zero label.
+// Parse decodes a label from the string that [Label.Text] has returned. For any other text, it returns the zero label.
 func Parse(text string) Label {
 	hashes, hasPrefix := strings.CutPrefix(text, textPrefix)
 	subject, tenant, hasBoth := strings.Cut(hashes, "/")
@@ -89,8 +96,8 @@ func Parse(text string) Label {
 	return Label{Subject: subject, Tenant: tenant}
 }
 
-// Named returns l with the hash of subject as its data subject. If subject is the [Label.Text] of a label, it returns
-// that label instead, so the tenant is replaced too.
+// Named returns a copy of l that is about the person named subject: its Subject is the hash of that name. If subject is
+// itself a label encoded by [Label.Text], Named returns that label instead, so the tenant is replaced too.
 func (l Label) Named(subject string) Label {
 	if whole := Parse(subject); whole != (Label{}) {
 		return whole
@@ -99,13 +106,14 @@ func (l Label) Named(subject string) Label {
 	return l
 }
 
-// ForKey returns the label that a job with a unique key, or a schedule with an id, inherits from l. Other people can
-// share such a record, so the result is the zero label unless the key names the data subject. It does so if the subject
-// equals the key, or all that precedes or follows one "/" or ":" in it. Even then "product/7" need not be about
-// customer "7", so the result has the hash of [HashInherited]. It never has the tenant, because erasing that tenant
-// would cancel the work that the shared record causes.
+// ForKey returns the label that a job with a unique key, or a schedule with an id, inherits from work labelled l. Other
+// people can share such a record, so the result is the zero label unless the key names l's data subject (the person
+// that the work is about). The key does so if the person's name equals the whole key, or all that precedes or follows
+// one "/" or ":" in it. Even then "product/7" need not be about customer "7", so the result has the hash of
+// [HashInherited], for which an erasure waits without cancelling anything. The result never has the tenant, because
+// erasing that tenant would cancel the work that the shared record causes.
 //
-// The clients for Python and TypeScript have the same rule.
+// The clients for Python and TypeScript derive such a label by the same rule.
 func (l Label) ForKey(key string) Label {
 	if l.Subject == "" {
 		return Label{}
@@ -125,9 +133,9 @@ func (l Label) ForKey(key string) Label {
 	return Label{}
 }
 
-// IsDroppedBy reports whether a job that is enqueued under label l loses a part of l, so that an erasure would miss the
-// job. The arguments are the job's unique key, its own data subject and its queue. Only a job with a unique key and
-// without its own subject can lose anything: see [Label.ForKey].
+// IsDroppedBy reports whether a job that is enqueued by work labelled l fails to inherit l's person or tenant, so that
+// erasing their data would miss the job. The arguments are the job's unique key, the person that the job itself names,
+// and the job's queue. Only a job that has a unique key and names no person can lose anything: see [Label.ForKey].
 func (l Label) IsDroppedBy(uniqueKey, subject, eventStore, namespace string) bool {
 	if uniqueKey == "" || subject != "" {
 		return false
@@ -136,31 +144,38 @@ func (l Label) IsDroppedBy(uniqueKey, subject, eventStore, namespace string) boo
 	return dropsTenant || l.Subject != "" && l.ForKey(uniqueKey) == Label{}
 }
 
-// Key is the context key of the label and the tenant. It is a plain string, because a *gin.Context forwards only
-// string keys.
+// Key is the context key under which this package stores the current [Label] and tenant. It is a plain string, because
+// a *gin.Context forwards only string keys.
 const Key = "github.com/countersign/countersign/datasubject"
 
-// A Slot is a mutable label in a handler's context. The handler fills it to tell its caller the data subject, because
-// the caller never sees a context that the handler derives. The zero value is empty.
+// A Slot is a mutable [Label] in a handler's context. The handler fills the slot to tell its caller which person the
+// work is about, because the caller never sees a context that the handler derives. The zero value is empty.
 type Slot struct{ label atomic.Pointer[Label] }
 
-// Fill sets the slot's label, which replaces the label of the contexts that use the slot: see [WithSlot].
+// Fill stores l in the slot. The contexts that [WithSlot] has made with this slot then carry l instead of their initial
+// label.
 func (s *Slot) Fill(l Label) { s.label.Store(&l) }
 
-// A labelContext is a context that carries a label, a handler's slot and a tenant, all under [Key].
+// A labelContext is a context that says which person and tenant the current work is for. It carries a [Label], a [Slot]
+// through which a running handler can replace that label, and the tenant's name, all under [Key].
 type labelContext struct {
 	context.Context
 	label Label
-	slot  *Slot // the slot of the innermost handler, or nil
+	// slot is where the innermost running handler can store a replacement for label. It is nil outside of handlers.
+	slot *Slot
 
 	eventStore, namespace string // the tenant that [WithTenant] has set
-	tenantHash            string // overrides label.Tenant if replacesTenant is true
+	tenantHash            string // that tenant's hash; overrides label.Tenant if replacesTenant is true
 
-	followsSlot    bool // a filled slot overrides label; false if [With] has set the label inside the handler
-	replacesTenant bool // [WithTenant] was called after the label was set
+	// followsSlot says that a label which the handler stores in slot overrides the field label. It is false if [With]
+	// has set a fixed label inside the handler.
+	followsSlot bool
+	// replacesTenant says that tenantHash overrides the label's tenant, because [WithTenant] was called after the label
+	// was set.
+	replacesTenant bool
 }
 
-// Value implements [context.Context].
+// Value implements [context.Context]. It returns c itself for [Key], and asks the parent context for other keys.
 func (c *labelContext) Value(key any) any {
 	if key == Key {
 		return c
@@ -173,7 +188,8 @@ func find(ctx context.Context) *labelContext {
 	return c
 }
 
-// derive returns a child of ctx with the same label, slot and tenant.
+// derive returns a child context of ctx that starts with a copy of ctx's label, slot and tenant, for the caller to
+// change.
 func derive(ctx context.Context) *labelContext {
 	c := new(labelContext)
 	if outer := find(ctx); outer != nil {
@@ -183,7 +199,8 @@ func derive(ctx context.Context) *labelContext {
 	return c
 }
 
-// Of returns the label that ctx carries, or the zero label.
+// Of returns the label that ctx carries (the hashes of the person and the tenant that the current work is for), or the
+// zero label.
 func Of(ctx context.Context) Label {
 	c := find(ctx)
 	if c == nil {
@@ -196,8 +213,9 @@ func Of(ctx context.Context) Label {
 	return label
 }
 
-// OfHandler returns the label from which to fill the handler's slot when a data subject is named with ctx. It is like
-// [Of], but if a handler of one tenant has derived ctx for another tenant, the result keeps the handler's own tenant.
+// OfHandler returns the label that countersign.SetDataSubject starts from when a handler names the person that its work
+// is about. It is like [Of], but if a handler of one tenant has derived ctx for another tenant, the result keeps the
+// handler's own tenant.
 func OfHandler(ctx context.Context) Label {
 	label := Of(ctx)
 	if c := find(ctx); c != nil {
@@ -215,7 +233,8 @@ func (c *labelContext) labelBeforeTenant() Label {
 	return c.label
 }
 
-// SlotOf returns the slot of the innermost handler, or nil.
+// SlotOf returns the [Slot] in which the innermost running handler can store the label of its work, or nil if ctx is
+// not a handler's context.
 func SlotOf(ctx context.Context) *Slot {
 	if c := find(ctx); c != nil {
 		return c.slot
@@ -223,29 +242,32 @@ func SlotOf(ctx context.Context) *Slot {
 	return nil
 }
 
-// With returns a context that carries the label l, even if the handler's slot is filled later.
+// With returns a context that carries the label l. That label is fixed: it stays even if the surrounding handler later
+// stores another one with [Slot.Fill].
 func With(ctx context.Context, l Label) context.Context {
 	c := derive(ctx)
 	c.label, c.followsSlot, c.replacesTenant = l, false, false
 	return c
 }
 
-// WithSlot returns the context for a handler. It carries l until the slot is filled, and then the slot's label.
+// WithSlot returns a context in which a handler can change the label of its work. The context carries l until
+// [Slot.Fill] is called on slot, and then the label that was passed to Fill.
 func WithSlot(ctx context.Context, l Label, slot *Slot) context.Context {
 	c := derive(ctx)
 	c.label, c.slot, c.followsSlot, c.replacesTenant = l, slot, true, false
 	return c
 }
 
-// ForHandler returns the context for a handler, with the label of ctx and a new, empty slot: see [WithSlot].
+// ForHandler returns the context for one call of a handler. The context starts with the label of ctx, and has a new,
+// empty [Slot], so that the handler can change its own label without changing that of ctx.
 func ForHandler(ctx context.Context) context.Context { return WithSlot(ctx, Of(ctx), new(Slot)) }
 
-// DefaultNamespace is the namespace of countersign.DefaultScope.
+// DefaultNamespace is the namespace of the default job queue, countersign.DefaultScope. It belongs to no tenant.
 const DefaultNamespace = "default"
 
-// WithTenant returns a context whose tenant is the given namespace. An empty namespace stands for an application's
-// queue, and hides any tenant that ctx has. The context's label gets the new tenant too, but filling the handler's slot
-// still changes its data subject.
+// WithTenant returns a context whose tenant is the given namespace. An empty namespace stands for the queue that all
+// tenants of an application share, and hides any tenant that ctx has. The context's label gets the new tenant too, but
+// a handler can still change the label's person with [Slot.Fill].
 func WithTenant(ctx context.Context, eventStore, namespace string) context.Context {
 	c := derive(ctx)
 	c.eventStore, c.namespace = eventStore, namespace
@@ -253,7 +275,7 @@ func WithTenant(ctx context.Context, eventStore, namespace string) context.Conte
 	return c
 }
 
-// TenantOf returns the event store and the namespace that [WithTenant] has set, or empty strings.
+// TenantOf returns the tenant that [WithTenant] has set in ctx, as its event store and namespace, or empty strings.
 func TenantOf(ctx context.Context) (eventStore, namespace string) {
 	if c := find(ctx); c != nil {
 		return c.eventStore, c.namespace
@@ -261,14 +283,15 @@ func TenantOf(ctx context.Context) (eventStore, namespace string) {
 	return "", ""
 }
 
-// IsTenant reports whether a namespace belongs to a tenant. The default namespace and an application's queue ("")
-// don't, because they serve everybody.
+// IsTenant reports whether a namespace belongs to a single tenant. The default namespace and "", which stands for the
+// application-wide queue, don't, because they serve all tenants.
 func IsTenant(namespace string) bool {
 	return namespace != "" && namespace != DefaultNamespace
 }
 
-// LabelToPassOn returns the label for the work that a record causes. stored is the [Label.Text] of the record's label.
-// If the record's namespace belongs to a tenant, stored lacks that tenant, so the result adds it.
+// LabelToPassOn returns the label that new work inherits from the record, such as a job, that causes it. stored is the
+// record's own label, encoded by [Label.Text]. A record in a tenant's namespace is stored without that tenant in its
+// label, so the result adds the tenant's hash.
 func LabelToPassOn(stored, eventStore, namespace string) Label {
 	label := Parse(stored)
 	if IsTenant(namespace) {
@@ -277,11 +300,13 @@ func LabelToPassOn(stored, eventStore, namespace string) Label {
 	return label
 }
 
-// IsShared reports whether the program has explicitly set the data subject of ctx to "", which means that the work
-// serves many people. It is false if the program has set no data subject at all.
+// IsShared reports whether the program has explicitly set the data subject of ctx (the person that the work is about)
+// to "", which means that the work serves many people. It is false if the program has set no data subject at all.
 func IsShared(ctx context.Context) bool {
 	c := find(ctx)
-	for c != nil && c.replacesTenant { // skip the contexts of WithTenant, which only copy an outer subject
+	// Skip the contexts that WithTenant has made. They set only the tenant, and copy the person's hash from their
+	// parent context, so they don't show whether the program has named a person.
+	for c != nil && c.replacesTenant {
 		c = find(c.Context)
 	}
 	if c == nil {

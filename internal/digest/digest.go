@@ -1,4 +1,5 @@
-// Package digest makes ids out of several texts, and has the format of inbox fingerprints.
+// Package digest hashes several strings into one id. It also defines the format of inbox fingerprints, the hashes by
+// which the content of a repeated message is compared with the first.
 package digest
 
 import (

@@ -5,38 +5,42 @@ import (
 	"sync/atomic"
 )
 
-// A Caller says on whose behalf a transaction or a request runs. It is a context value, because it has to cross a
-// user's handler and a user's InTx on its way from a runner to the store.
+// A Caller tells the store about the code on whose behalf a transaction or a request runs, such as a job's handler. It
+// is a context value, because it has to pass through a user's handler and a user's InTx method on its way from a worker
+// or consumer to the store.
 type Caller struct {
-	// IsHandler says that the transaction handles one message or job for the library. A sharded store then skips the
-	// snapshot of all shards, whose cost would grow with their number.
+	// IsHandler says that the library has begun the transaction to handle one message or job. A sharded MongoDB store
+	// then skips taking a snapshot of all shards, whose cost would grow with their number.
 	IsHandler bool
-	// IsLeased says that another process may take the work over after the context's deadline, so a server may end the
-	// transaction then.
+	// IsLeased says that the transaction's work is held under a lease, and another process may take the work over after
+	// the context's deadline. So the database server may abort the transaction at that deadline.
 	IsLeased bool
-	// ReadsAhead says that the transaction reads before it calls the handler, except when it is repeated after the
-	// handler's error. Such a repeat can therefore begin with the handler's SET TRANSACTION.
+	// ReadsAhead says that the library runs a query in the transaction before it calls the handler, but skips that
+	// query when the transaction is retried after the handler's error. So if Postgres has rejected the handler's SET
+	// TRANSACTION for coming after a query, a retry can succeed.
 	ReadsAhead bool
 	// Endings records whether the handler has called Commit or Rollback on the handle of its transaction.
 	Endings *Endings
-	// IsLastRun reports whether the running handler can't be repeated. Its requests then skip optimistic shortcuts,
-	// which need another run if they guess wrong.
+	// IsLastRun reports whether the running handler can't be called again if its transaction fails. The store then
+	// skips optimistic shortcuts, because a wrong guess would need another call of the handler.
 	IsLastRun func() bool
-	// Waits records whether the handler's requests have timed out waiting for the store. It is nil unless a runner has
-	// called the handler.
+	// Waits records whether the handler's requests have timed out waiting for a connection or the write lock. It is nil
+	// unless one of the library's background loops, such as a worker, has called the handler.
 	Waits *Waits
 }
 
-// Waits records how the requests of one call of a handler have waited for the store: see runner.Starvation.
+// Waits records lock and connection waits during one call of a handler. runner.Starvation uses them to tell whether a
+// busy store, and not the handler, is to blame for a failure.
 type Waits struct {
-	InVain    atomic.Bool // a request has timed out waiting for a connection or the write lock
-	ForItself atomic.Bool // the handler itself held that lock
-	ByOthers  atomic.Bool // another request has waited for that lock while the handler held it
+	InVain    atomic.Bool // a request of the handler has timed out waiting for a connection or the write lock
+	ForItself atomic.Bool // the handler has waited for the write lock while its own transaction held it
+	ByOthers  atomic.Bool // another request has waited for the write lock while the handler held it
 }
 
 type callerKey struct{}
 
-// A callerContext is a context with a [Caller]. It holds the Caller by value, so that both take one allocation.
+// A callerContext is a context that carries a [Caller]. It holds the Caller by value, so that the context and the
+// Caller take one allocation together.
 type callerContext struct {
 	context.Context
 	caller Caller
@@ -50,14 +54,15 @@ func (c *callerContext) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// WithCaller returns a context with a copy of the [Caller] of ctx, which change has modified.
+// WithCaller copies the [Caller] that ctx carries, lets change modify the copy, and returns a child context that
+// carries the copy.
 func WithCaller(ctx context.Context, change func(*Caller)) context.Context {
 	changed := &callerContext{Context: ctx, caller: CallerOf(ctx)}
 	change(&changed.caller)
 	return changed
 }
 
-// CallerOf returns the caller of a context, or the zero value.
+// CallerOf returns the [Caller] that [WithCaller] has stored in ctx, or the zero value if there is none.
 func CallerOf(ctx context.Context) Caller {
 	if c, ok := ctx.Value(callerKey{}).(*Caller); ok {
 		return *c
@@ -65,22 +70,23 @@ func CallerOf(ctx context.Context) Caller {
 	return Caller{}
 }
 
-// A bodyContext is the context of a transaction's body. It ends with the context of the transaction's caller, and also
-// has the values that the driver has added.
+// A bodyContext is the context that is passed to a function which runs in a transaction. It is cancelled with the
+// context of the code that began the transaction, and also has the context values that the driver has added.
 type bodyContext struct {
 	context.Context
 	ofDriver context.Context
 	database any
 }
 
-// Enter returns the context for the body of a transaction. It ends with ofCaller, and has the values of ofDriver, which
-// the driver has derived from ofCaller and which may never end. database is a pointer that identifies the database for
-// [IsInside].
+// Enter returns the context for the function that runs in a transaction. The result is cancelled with ofCaller, the
+// context of the code that began the transaction. It also has the values of ofDriver, which the driver has derived from
+// ofCaller and which may never be cancelled. database is a pointer that identifies the database for [IsInside].
 func Enter(ofCaller, ofDriver context.Context, database any) context.Context {
 	return &bodyContext{Context: ofCaller, ofDriver: context.WithoutCancel(ofDriver), database: database}
 }
 
-// IsInside reports whether ctx is that of a transaction's body on the database.
+// IsInside reports whether ctx belongs to a function that runs in a transaction on database, that is, whether ctx
+// derives from a context that [Enter] has returned for that database.
 func IsInside(ctx context.Context, database any) bool {
 	return ctx != nil && ctx.Value(database) != nil
 }
@@ -93,13 +99,15 @@ func (c *bodyContext) Value(key any) any {
 	if value := c.ofDriver.Value(key); value != nil {
 		return value
 	}
-	return c.Context.Value(key) // context.Cause needs this to find the caller's cause
+	// context.Cause needs this fallback to find why the embedded context was cancelled.
+	return c.Context.Value(key)
 }
 
-// Endings records that a handler has called Commit or Rollback on a handle that ignores them, as tx.PGX does. It is
-// safe for concurrent use, and a nil *Endings records nothing.
+// Endings records that a handler has called Commit or Rollback on a transaction handle that does not carry these calls
+// out, such as the pgx handle tx.PGX. It is safe for concurrent use, and a nil *Endings records nothing.
 //
-// It is part of the [Caller], because a user's wrapper of the transaction would hide a method.
+// Endings travels in the context, as part of the [Caller]. It can't be a method of the transaction, because a user's
+// wrapper of the transaction would hide that method.
 type Endings struct {
 	first          atomic.Int32
 	beforeRollback atomic.Pointer[func()]
@@ -111,10 +119,12 @@ const (
 	rollback
 )
 
-// NoteCommit records that the handler has called Commit.
+// NoteCommit records that the handler has called Commit on its transaction handle, unless it has called Rollback
+// before.
 func (e *Endings) NoteCommit() { e.recordFirst(commit) }
 
-// NoteRollback records that the handler has called Rollback, after it has run the function of [Endings.BeforeRollback].
+// NoteRollback first runs the callback set by [Endings.BeforeRollback], if any. It then records that the handler has
+// called Rollback on its transaction handle, unless it has called Commit before.
 func (e *Endings) NoteRollback() {
 	if e == nil {
 		return
@@ -125,7 +135,8 @@ func (e *Endings) NoteRollback() {
 	e.recordFirst(rollback)
 }
 
-// BeforeRollback sets a function that runs whenever the handler calls Rollback, until [Endings.Forget].
+// BeforeRollback sets a callback that runs whenever the handler calls Rollback on its transaction handle, until
+// [Endings.Forget] removes the callback.
 func (e *Endings) BeforeRollback(f func()) {
 	if e != nil {
 		e.beforeRollback.Store(&f)
@@ -134,11 +145,13 @@ func (e *Endings) BeforeRollback(f func()) {
 
 func (e *Endings) recordFirst(call int32) {
 	if e != nil {
-		e.first.CompareAndSwap(none, call) // only the first call counts: it would have ended an ordinary transaction
+		// Only the first Commit or Rollback counts, because that call would have ended an ordinary transaction.
+		e.first.CompareAndSwap(none, call)
 	}
 }
 
-// Forget clears the recorded call and the function of BeforeRollback. Call it before the handler runs again.
+// Forget clears the recorded Commit or Rollback call, and removes the callback set by [Endings.BeforeRollback]. Call it
+// before the handler runs again.
 func (e *Endings) Forget() {
 	e.first.Store(none)
 	e.beforeRollback.Store(nil)

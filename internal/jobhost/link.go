@@ -1,10 +1,10 @@
-// Package jobhost has what a worker and the store of its process tell each other outside of requests: which jobs are
-// running here, which of them were cancelled, which due jobs are left, and which jobs a pause of the worker would hold
-// up.
+// Package jobhost has what a worker and the store in the same process tell each other besides requests and replies:
+// which jobs are running in the process, which of them were cancelled, which due jobs are still unclaimed, and which
+// jobs would be delayed if the worker paused between two claims.
 //
-// Each claim carries the worker's [Link]. Before the claim, the worker sets its [Slots] there. During the claim, the
-// store connects to the link, and leaves a [Report] and functions that the worker can call later. A store that ignores
-// the link loses only these services.
+// Each claim carries the worker's [Link]. Before the claim, the worker stores its capacity ([Slots]) in the link.
+// During the claim, the store connects to the link, and leaves there a [Report] on the claim and callbacks that the
+// worker can call later. A store that ignores the link loses only these features.
 package jobhost
 
 import (
@@ -18,44 +18,52 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
-// A Link carries information between one run of a worker and its store, alongside the claims. A nil Link admits every
-// job.
+// A Link is a side channel between a running worker and its store. The worker passes it with each claim, and both sides
+// use it to exchange what requests and replies don't carry, such as free capacity and cancellations. On a nil Link,
+// [Link.Admit] lets every job start.
 type Link struct {
 	connected func(Cancellations)
-	host      atomic.Pointer[Host]            // nil before the first claim
+	host      atomic.Pointer[Host]            // counts the jobs running in this process; nil before the first claim
 	observer  bool                            // the link only reports cancellations: see [NewObserver]
-	start     func(func(ctx context.Context)) // starts a goroutine of the run; nil unless SetRun was called
-	isStopped atomic.Bool                     // the worker claims no more
+	start     func(func(ctx context.Context)) // starts a goroutine that the worker waits for; nil before SetRun
+	isStopped atomic.Bool                     // the worker has stopped claiming jobs
 
-	mu       sync.Mutex
-	admitted map[Job]isolation.Risk // the jobs that the current claim has admitted, and that have not started
-	backlogs Backlogs               // finds the due jobs that the last claim has left; can be nil
-	leases   Leases                 // finds the leases of the last claim's worker
-	guards   []Guard                // let remote stores stop the handlers of the current claim
-	report   *Report                // the store's report on the current claim, or nil
-	slots    Slots                  // the worker's capacity during the current claim
-	hurry    Listen                 // listens for jobs that must end the worker's pause; can be nil
+	mu sync.Mutex
+	// admitted has the jobs that the current claim has counted as running with [Link.Admit], but that the worker has
+	// not started yet, each with its risk of crashing the process.
+	admitted map[Job]isolation.Risk
+	backlogs Backlogs // finds the due jobs that the last claim has left unclaimed; can be nil
+	leases   Leases   // finds the worker's leases if the reply to a claim is lost
+	guards   []Guard  // callbacks that let remote stores stop the current claim's handlers
+	report   *Report  // the store's hints on when to claim next, from the current claim, or nil
+	slots    Slots    // the worker's capacity during the current claim
+	// hurry subscribes to the notification that a job which others wait for has become due, so that the worker ends its
+	// pause between two claims. It can be nil.
+	hurry Listen
 }
 
-// A Job identifies a job by its queue and its number.
+// A Job identifies a job by its queue (Scope) and its sequence number in that queue (Number), which grows in the order
+// of enqueuing.
 type Job struct {
 	Scope  countersign.Scope
 	Number uint64
 }
 
-// NewLink returns the link for one run of a worker. connected is called once, at the start of the first claim, with the
-// store's source of cancellations.
+// NewLink returns the side channel between a worker and its store, for use until that worker stops. connected is called
+// once, at the start of the first claim, with the store's source of job cancellations.
 func NewLink(connected func(Cancellations)) *Link {
 	return &Link{connected: connected, admitted: map[Job]isolation.Risk{}}
 }
 
-// NewObserver returns a link that only learns of cancellations. The host does not count its jobs.
+// NewObserver returns a link whose only use is to tell its holder which jobs were cancelled. Jobs that are claimed with
+// this link don't count as running in this process when the [Host] decides which jobs may run together.
 func NewObserver(connected func(Cancellations)) *Link {
 	return &Link{connected: connected, observer: true}
 }
 
-// Connect attaches the link to a store's host. The store calls it for each claim, and uses the returned link for that
-// claim. The result is nil if l is nil or an observer, or if a wrapper has connected it to another store.
+// Connect attaches the link to a store's [Host], which counts the jobs running in this process. The store calls Connect
+// for each claim, and uses the returned link for that claim. The result is nil if l is nil or comes from [NewObserver],
+// or if a user's store wrapper has already connected l to another store.
 func (l *Link) Connect(host *Host, cancellations Cancellations) *Link {
 	if l == nil {
 		return nil
@@ -71,14 +79,14 @@ func (l *Link) Connect(host *Host, cancellations Cancellations) *Link {
 
 // Slots tell a store how many jobs the claiming worker can run. The zero value means that this is unknown.
 type Slots struct {
-	// Total is the worker's concurrency.
+	// Total is the maximum number of jobs that the worker runs at once.
 	Total int
-	// Free returns how many jobs the worker could start now. The store may lease that many even beyond the claim's Max,
-	// because slots become free while a claim waits. It is nil if a wrapper has seen the request, and may rely on its
-	// Max.
+	// Free returns how many jobs the worker could start now. The store may lease that many even if the claim request's
+	// Max is lower, because slots become free while a claim waits. Free is nil if the request has passed through a
+	// user's store wrapper, which may rely on Max.
 	Free func() int
-	// Intake lets the store lease jobs to the worker when they are enqueued, or is nil. Such jobs can fill the slots
-	// that the claim has asked for.
+	// Intake lets the store lease a job to the worker at the moment when the job is enqueued, without a claim. It can
+	// be nil. Such jobs can fill the worker slots that a waiting claim has asked to fill.
 	Intake Intake
 }
 
@@ -99,40 +107,45 @@ func (l *Link) Slots() Slots {
 	return l.slots
 }
 
-// A Limit names something in a queue that a running job can keep from others: the slots of its kind, or its order key.
-// Only one of Trigger and OrderKey is set, because a job shares its order key with its compensation, which has another
-// kind.
+// A Limit identifies something in a queue that a running job occupies and other jobs may wait for: the concurrency
+// limit of its job kind (Trigger), or its order key, which makes jobs with the same key run one at a time. Only one of
+// Trigger and OrderKey is set, because a job shares its order key with the job that compensates for its failure, which
+// has another kind.
 type Limit struct {
 	Scope    countersign.Scope
 	Trigger  string
 	OrderKey string
 }
 
-// NamedLimits is the [Limit] that stands for all named limits and their keys together. Any job with a named limit can
-// free a slot in it.
+// NamedLimits is the one [Limit] value that stands for all named limits, the concurrency and rate limits that several
+// job kinds share, and for all keys that they count separately. So any job with a named limit counts as freeing
+// capacity in NamedLimits when it ends.
 var NamedLimits = Limit{}
 
-// A Report is what the store has learnt during a claim, besides the leased jobs. A busy worker uses it to decide
-// whether a pause would hold up other jobs.
+// A Report is what the store has learnt about the queue during a claim, besides the leased jobs. A busy worker, which
+// pauses between claims to batch its writes, uses the report to decide whether a pause would delay other jobs.
 type Report struct {
-	// Leases is how many jobs the claim has leased. If the worker gets another number, a wrapper has added or kept
-	// some.
+	// Leases is how many jobs the claim has leased. If the worker receives a different number of jobs, a user's store
+	// wrapper has added or withheld some.
 	Leases int
 	// Now is when the jobs were leased, by the store's clock.
 	Now time.Time
 	// HasMore says that another claim could get further jobs at once.
 	HasMore bool
-	// UntilToken is how long it takes until a rate limit lets a due job begin, or 0 if none waits for one.
+	// UntilToken is the time until a rate limit lets the next due job start, or 0 if no job waits for a rate limit.
 	UntilToken time.Duration
-	// Full has the limits that keep due jobs waiting: the kinds without a free slot, the order keys that such jobs
-	// need, and NamedLimits if any named limit is full.
+	// Full is the set of exhausted limits that keep due jobs waiting: the job kinds at their concurrency limit, the
+	// order keys (which let one job run at a time) that waiting jobs need, and [NamedLimits] if any limit that several
+	// kinds share is exhausted.
 	Full map[Limit]bool
-	// Fragile has the leased jobs for which a crash costs more than another run: they are in their last attempt, run
-	// isolated from others, or compensate for a job.
+	// Fragile is the set of leased jobs whose completion the worker must store at once, because a crash would cost more
+	// than running them again. They are in their last attempt, run isolated from other jobs, or compensate for a failed
+	// job.
 	Fragile map[Job]bool
 }
 
-// SetReport leaves a report for the worker. The store calls it for each claim that has leased jobs.
+// SetReport saves what a claim has learnt about the queue, such as whether more jobs are due, so that the worker can
+// decide when to claim next. The store calls it for each claim that has leased jobs.
 func (l *Link) SetReport(r *Report) {
 	if l == nil {
 		return
@@ -142,8 +155,9 @@ func (l *Link) SetReport(r *Report) {
 	l.report = r
 }
 
-// TakeReport returns the report of the claim that has just returned, and forgets it. It is nil if the store has ignored
-// the link.
+// TakeReport returns what the store has learnt about the queue during the claim that has just returned, such as whether
+// more jobs are due, and removes that report from the link. The result is nil if the store has not called
+// [Link.SetReport].
 func (l *Link) TakeReport() *Report {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -152,12 +166,12 @@ func (l *Link) TakeReport() *Report {
 	return r
 }
 
-// A Listen subscribes to a notification, and returns a channel that the next one closes. Call leave when you stop
-// waiting.
+// A Listen is a function that subscribes to a notification. It returns a channel that is closed when the next
+// notification arrives. Call leave to unsubscribe when you stop waiting.
 type Listen func() (woken <-chan struct{}, leave func())
 
-// OfferHurry gives the worker a way to learn that a job which others wait for has become due, so that it ends its
-// pause. The store calls it for each claim.
+// OfferHurry gives the worker a way to subscribe to the notification that a job which others wait for has become due.
+// The worker then ends its pause between two claims early. The store calls OfferHurry for each claim.
 func (l *Link) OfferHurry(listen Listen) {
 	if l == nil {
 		return
@@ -167,8 +181,8 @@ func (l *Link) OfferHurry(listen Listen) {
 	l.hurry = listen
 }
 
-// ListenForHurry returns a channel that is closed when a job which others wait for becomes due. The channel is nil if
-// the store has not called [Link.OfferHurry].
+// ListenForHurry returns a channel that is closed when a job which others wait for becomes due, so that the worker
+// should claim at once. Call leave to unsubscribe. The channel is nil if the store has not called [Link.OfferHurry].
 func (l *Link) ListenForHurry() (woken <-chan struct{}, leave func()) {
 	l.mu.Lock()
 	listen := l.hurry
@@ -179,7 +193,7 @@ func (l *Link) ListenForHurry() (woken <-chan struct{}, leave func()) {
 	return listen()
 }
 
-// A Lease identifies a claim of a job that has not been settled. It may have expired.
+// A Lease identifies one worker's lease on a job whose outcome has not been stored yet. The lease may have expired.
 type Lease struct {
 	Scope  countersign.Scope // the job's queue
 	ID     string
@@ -188,9 +202,9 @@ type Lease struct {
 	Number uint64
 }
 
-// Leases finds the jobs that a store has leased to the worker of a claim, within that claim's scope.
+// Leases lets a worker look up the jobs that a store has leased to it, in the queues that its claim has covered.
 type Leases struct {
-	Worker string // the worker's name as the store has received it, which a wrapper may have changed
+	Worker string // the worker's name as the store has received it; a store wrapper may have changed it
 	Find   func(ctx context.Context) ([]Lease, error)
 }
 
@@ -205,7 +219,8 @@ func (l *Link) OfferLeases(leases Leases) {
 	l.leases = leases
 }
 
-// Leases returns the value of the latest [Link.OfferLeases]. It is zero if the store has ignored the link.
+// Leases returns the means to look up the worker's leased jobs, as the store has last passed it to [Link.OfferLeases].
+// The result is the zero value if the store has never called that method.
 func (l *Link) Leases() Leases {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -214,29 +229,30 @@ func (l *Link) Leases() Leases {
 
 // Cancellations tells a worker which of its jobs were cancelled.
 type Cancellations interface {
-	// Listen returns a channel that is closed when a running job may have been cancelled. It does
-	// not use the database. Call leave when you stop waiting.
+	// Listen returns a channel that is closed when a running job may have been cancelled. Listen does not query the
+	// database. Call leave to unsubscribe when you stop waiting.
 	Listen() (woken <-chan struct{}, leave func())
-	// Find returns the cancelled jobs that the worker has not given back, and how long to wait
-	// before the next call.
+	// Find returns the jobs that were cancelled while leased to the worker, and that the worker has not released yet.
+	// It also returns how long to wait before the next call.
 	Find(ctx context.Context) ([]Job, time.Duration, error)
 }
 
-// cancelPoll is the minimum time between two polls for cancelled jobs, unless a notification comes. No poll is made for
-// jobs that are younger than this, so short jobs cost no reads.
+// cancelPoll is the minimum time between two polls for cancelled jobs, unless a notification of a cancellation arrives.
+// No poll is made while all running jobs were claimed less than this long ago, so short jobs cost no queries.
 const cancelPoll = 250 * time.Millisecond
 
 // findTimeout is the timeout of one poll for cancelled jobs.
 const findTimeout = 5 * time.Second
 
-// A Watcher stops the handlers of cancelled jobs.
+// A Watcher polls the store for jobs that were cancelled while running, and stops their handlers.
 type Watcher struct {
 	Source Cancellations
-	// Started gets a value when a handler begins while no other one runs.
+	// Started receives a value when a job handler starts while no other handler is running, so that the watcher resumes
+	// polling.
 	Started <-chan struct{}
-	// HasHandlerOfAge reports whether a handler runs whose job was claimed at least so long ago.
+	// HasHandlerOfAge reports whether any running handler works on a job that was claimed at least age ago.
 	HasHandlerOfAge func(age time.Duration) bool
-	// Stop is called with the cancelled jobs that each poll has found.
+	// Stop stops the handlers of the given jobs. It is called with the cancelled jobs that each poll has found.
 	Stop func(cancelled []Job)
 }
 
@@ -246,7 +262,7 @@ func (w Watcher) Listen(ctx context.Context) (watch func()) {
 	woken, leave := w.Source.Listen()
 	return func() {
 		defer func() { leave() }()
-		var poll <-chan struct{} // nil while no handler runs
+		var poll <-chan struct{} // fires when the next poll for cancelled jobs is due; nil while no handler runs
 		for {
 			started := w.Started
 			if poll != nil {
@@ -281,7 +297,9 @@ func (w Watcher) stopCancelled(ctx context.Context) time.Duration {
 	defer cancel()
 	cancelled, pause, err := w.Source.Find(ctx)
 	if err != nil {
-		return time.Second // claims and renewals report the errors of the database
+		// Poll again in a second. The error is dropped, because claims and lease renewals already report database
+		// errors.
+		return time.Second
 	}
 	w.Stop(cancelled)
 	return pause

@@ -1,9 +1,13 @@
-// Package jobstep has what workers, flows, the engine and package ops share about the steps of a job.
+// Package jobstep has what workers, workflows (flows), the storage engine and package ops share about steps, the parts
+// of a job whose results are stored so that a retry skips them.
 //
-// A step is an effect receipt with a reserved name. A call also has a record in the ledger, and a second receipt, its
-// note, which says whether the call may have happened. All names here are stored format.
+// A step is stored as an effect receipt (the record of an action's first committed outcome) with a reserved name. A
+// call, which is a step that must not happen twice, also has a record in the ledger, the store's table of message
+// deliveries. A second receipt, the call's [Note], says whether the call may have happened. All names here are stored
+// in the database, so they must not change.
 //
-// Only flows write steps. Before format 8 other jobs did too, and their steps are still shown, pruned and erased.
+// Only workflows write steps. Before storage format 8 other jobs did too, and their steps are still shown, pruned and
+// erased.
 package jobstep
 
 import (
@@ -14,31 +18,35 @@ import (
 	"github.com/countersign/countersign/receipt"
 )
 
-// MaxNameBytes is the maximum length of a step's name.
+// MaxNameBytes is the maximum length of the name of a workflow step, in bytes.
 const MaxNameBytes = 256
 
-// A Kind says what the receipt of a step stores: a result, a sleep or the note of a call.
+// A Kind says what the stored record (receipt) of a workflow step holds: the step's result, the duration of a sleep, or
+// whether a call to another system may have happened.
 type Kind string
 
-// The kinds of receipts.
+// The kinds of records (receipts) that are stored for the steps of a job.
 const (
-	Result Kind = "step"  // the result of a step or a call
-	Sleep  Kind = "sleep" // the duration of a sleep, in nanoseconds; flows store none
-	Call   Kind = "call"  // the [Note] that says whether a call may have happened
+	Result Kind = "step"  // the value that a step has returned, also if it is a call to another system
+	Sleep  Kind = "sleep" // the duration of a job's sleep, in nanoseconds; workflows store no such record
+	Call   Kind = "call"  // a [Note], which says whether a call to another system may have happened
 )
 
 const (
 	effectPrefix = "countersign/"
 	keyTag       = "countersign/step-key/v1"
 
-	// CallPrefix begins the key of each call in the ledger.
+	// CallPrefix begins the key under which the delivery ledger (the store's table of message deliveries) tracks a
+	// call, a workflow step that must not happen twice.
 	CallPrefix = "countersign.call:"
 
-	// ApplicationNamespace has the steps of the jobs in an application's queue, which belongs to no namespace.
+	// ApplicationNamespace is the reserved namespace that stores the steps of jobs in the application-wide queue. All
+	// tenants share that queue, so it has no namespace of its own.
 	ApplicationNamespace = "countersign.application"
 )
 
-// Namespace returns the namespace that stores the steps of a queue's jobs.
+// Namespace returns the namespace (a tenant's part of the store) in which the jobs of the queue scope store the results
+// of their steps.
 func Namespace(scope countersign.Scope) countersign.Namespace {
 	if scope.Application {
 		return countersign.Namespace{EventStore: scope.EventStore, Name: ApplicationNamespace}
@@ -46,7 +54,8 @@ func Namespace(scope countersign.Scope) countersign.Namespace {
 	return countersign.Namespace{EventStore: scope.EventStore, Name: scope.Namespace}
 }
 
-// Scope returns the queue whose jobs store their steps in ns. It is the inverse of [Namespace].
+// Scope returns the queue whose jobs store the results of their steps in the namespace ns. It is the inverse of
+// [Namespace].
 func Scope(ns countersign.Namespace) countersign.Scope {
 	if ns.Name == ApplicationNamespace {
 		return countersign.Scope{EventStore: ns.EventStore, Application: true}
@@ -54,12 +63,14 @@ func Scope(ns countersign.Namespace) countersign.Scope {
 	return ns.Scope()
 }
 
-// Key returns the key of a step's receipt.
+// Key returns the key of the stored record (receipt) of a job's step. job is the job's id, kind says what the record
+// holds, and name is the step's name.
 func Key(scope countersign.Scope, job string, kind Kind, name string) receipt.Key {
 	return receipt.Key{Namespace: Namespace(scope), Occurrence: job, Effect: effectPrefix + string(kind) + "/" + name}
 }
 
-// Parse splits the effect name of a step's receipt into the step's kind and name. ok is false for other effects.
+// Parse splits the Effect field of a key from [Key] into the step's kind and name. ok is false if effect does not name
+// the record of a step.
 func Parse(effect string) (kind Kind, name string, ok bool) {
 	rest, isReserved := strings.CutPrefix(effect, effectPrefix)
 	first, name, _ := strings.Cut(rest, "/")
@@ -71,20 +82,23 @@ func Parse(effect string) (kind Kind, name string, ok bool) {
 	return kind, name, true
 }
 
-// IsReservedEffect reports whether an effect name has the prefix that the library reserves for steps, including kinds
-// of steps that later releases add.
+// IsReservedEffect reports whether effect, the name of an action in a receipt's key, has the prefix that the library
+// reserves for workflow steps. That includes kinds of steps that later releases add.
 func IsReservedEffect(effect string) bool { return strings.HasPrefix(effect, effectPrefix) }
 
-// IsStep reports whether a receipt belongs to a step, or to the history of a flow.
+// IsStep reports whether key identifies a receipt (a stored outcome) that the library has written for a job's step or
+// for a workflow's history, and not one of the user's own.
 func IsStep(key receipt.Key) bool {
 	_, _, ok := Parse(key.Effect)
 	return ok && isJobID(key.Occurrence)
 }
 
-// CallKey returns the key of a call's record in the ledger.
+// CallKey returns the key under which the delivery ledger (the store's table of message deliveries) tracks a call, a
+// workflow step that must not happen twice. job is the job's id, and name is the step's name.
 func CallKey(job, name string) string { return CallPrefix + job + "/" + name }
 
-// ParseCallKey returns the job id and the step name in a key from [CallKey]. ok is false for the keys of gates.
+// ParseCallKey returns the job id and the step name in a key from [CallKey]. ok is false for any other key, such as
+// those under which message consumers track their deliveries in the same table.
 func ParseCallKey(key string) (job, name string, ok bool) {
 	rest, isReserved := strings.CutPrefix(key, CallPrefix)
 	job, name, _ = strings.Cut(rest, "/")
@@ -96,27 +110,32 @@ func ParseCallKey(key string) (job, name string, ok bool) {
 
 func isJobID(id string) bool { return len(id) == 64 && strings.Trim(id, "0123456789abcdef") == "" }
 
-// ProviderKey returns the idempotency key that a step sends to another system.
+// ProviderKey returns the idempotency key that a workflow step sends to an external system. It is a hash of the job's
+// [GlobalID] and the step's name.
 func ProviderKey(globalID, name string) string { return digest.Of(keyTag, globalID, name)[:32] }
 
-// globalIDTag is a part of every GlobalID, so it must never change.
+// globalIDTag is hashed into every [GlobalID]. Other systems keep those ids as idempotency keys, so the tag must never
+// change.
 const globalIDTag = "countersign/occurrence-global/v1"
 
 // GlobalID returns the idempotency key under which other systems know a job: a hash of the store's id and the job's id.
 func GlobalID(storeID, job string) string { return digest.Of(globalIDTag, storeID, job) }
 
-// IsRandomID reports whether an id has the form of [crypto/rand.Text], like those that the library generates. Somebody
-// may enqueue an id of another form again, even if a wrapper or a remote caller says that it is random.
+// IsRandomID reports whether a job's idempotency id has the form of [crypto/rand.Text], like the ids that the library
+// generates. An id of another form may be enqueued a second time, even if a store wrapper or a remote client says that
+// the id is random.
 func IsRandomID(id string) bool {
 	const alphabet, shortest = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567", 26
 	return len(id) >= shortest && strings.Trim(id, alphabet) == ""
 }
 
-// GiveUpSuffix is appended to a job kind's name to get the kind of its compensations.
+// GiveUpSuffix is appended to a job kind's name to get the kind of its compensations, the jobs that run the OnGiveUp
+// handler after a job has failed for good.
 const GiveUpSuffix = ":give-up"
 
-// CheckRecordable returns a [*countersign.MalformedError] if a job's kind or id is one that only the store may enqueue.
-// Call it for jobs that come from other programs.
+// CheckRecordable returns a [*countersign.MalformedError] if a job's kind (trigger) or idempotency id is reserved for
+// the jobs that the store itself enqueues: children of workflows, compensations and clean-up jobs. Call it before
+// enqueuing a job that comes from another program.
 func CheckRecordable(trigger, id string) error {
 	if _, _, isChild := ParseChildID(id); isChild {
 		return &countersign.MalformedError{Field: "idempotency id", Reason: "is that of a flow's child: choose another one"}

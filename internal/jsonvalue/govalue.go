@@ -17,14 +17,16 @@ func Marshal(value any) ([]byte, error) {
 	return bytes.TrimSuffix(text.Bytes(), []byte("\n")), err
 }
 
-// CheckExported returns an error if t is a struct of which JSON keeps nothing, because none of its fields is exported.
-// It also looks behind pointers, and into slices, arrays and maps.
+// CheckExported returns an error if t is a struct whose data would all be lost in JSON, because none of its fields is
+// exported. If t is a pointer, slice, array or map, it checks the element type.
 func CheckExported(t reflect.Type) error {
-	const deepest = 8 // ends the loop for a recursive type, such as type T []T
+	const deepest = 8 // the most element types to follow; ends the loop for a recursive type, such as type T []T
 	for range deepest {
 		switch reflect.Zero(reflect.PointerTo(t)).Interface().(type) {
 		case json.Marshaler, encoding.TextMarshaler, interface{ ProtoMessage() }:
-			return nil // a marshaler encodes itself, and an empty protobuf message has only unexported fields
+			// These types lose no data: a marshaler encodes itself, and only an empty protobuf message lacks exported
+			// fields.
+			return nil
 		}
 		switch t.Kind() {
 		case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
@@ -69,7 +71,8 @@ func Unmarshal(doc []byte, into any) error {
 	return nil
 }
 
-// isFlat reports whether t points to a struct of numbers, strings and booleans, as most payloads are.
+// isFlat reports whether t is a pointer to a struct that has only numbers, strings and booleans, as most job payloads
+// do.
 func isFlat(t reflect.Type) bool {
 	if t == nil || t.Kind() != reflect.Pointer || t.Elem().Kind() != reflect.Struct {
 		return false
@@ -84,7 +87,8 @@ func isFlat(t reflect.Type) bool {
 
 func isScalar(kind reflect.Kind) bool { return kind <= reflect.Complex128 || kind == reflect.String }
 
-// restoreFloats applies [withFloats] to each interface that package json has filled inside v.
+// restoreFloats converts the [json.Number] values that the JSON decoder has stored in interfaces inside v back to
+// float64, except for those that [withFloats] keeps to avoid rounding or overflow.
 func restoreFloats(v reflect.Value) {
 	if !v.IsValid() || !mayHoldInterface(v.Type()) {
 		return
@@ -116,8 +120,9 @@ func restoreFloats(v reflect.Value) {
 	}
 }
 
-// mayHoldInterface reports whether package json may have filled an interface inside a value of type t. It is false if t
-// has its own unmarshal method: that method decides how numbers are represented, and its values can have cycles.
+// mayHoldInterface reports whether decoding JSON into a value of type t may have stored something in an interface
+// inside that value. It is false if t has its own unmarshal method: that method decides how numbers are represented,
+// and the values that it builds can have cycles.
 func mayHoldInterface(t reflect.Type) bool {
 	switch t.Kind() {
 	case reflect.Interface, reflect.Struct:
@@ -135,8 +140,8 @@ func mayHoldInterface(t reflect.Type) bool {
 	return true
 }
 
-// withFloats converts each [json.Number] in a decoded value to a float64. It keeps integers whose digits that would
-// change, and numbers that would overflow. It changes maps and slices in place.
+// withFloats converts each [json.Number] in a decoded JSON value to a float64. It leaves a number unconverted if it is
+// an integer whose digits would change, or if it would overflow. It changes maps and slices in place.
 func withFloats(value any) any {
 	switch v := value.(type) {
 	case json.Number:

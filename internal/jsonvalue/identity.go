@@ -12,7 +12,8 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// These tags begin each value in the encoding of [Identity], and give its type.
+// These tag bytes give the type of a JSON value. One of them begins each value in the canonical encoding that
+// [Identity] writes.
 const (
 	tagNull    = 'z'
 	tagFalse   = 'f'
@@ -37,11 +38,11 @@ const (
 // folding). Member names are not folded, and neither are strings with a surrogate that
 // has no partner.
 //
-// Each part starts with a tag and, if its length varies, the length as a big-endian
-// uint32. So no encoding is the prefix of another one.
+// Each encoded value starts with a tag byte for its type and, if its length varies, the length as a big-endian uint32.
+// So no encoding is the prefix of another one.
 //
-// The value must have passed [Check] with a depth of at most [MaxDepth]. Other input is
-// encoded unchanged, with a tag of its own.
+// raw must have passed [Check] with a depth of at most [MaxDepth]. Other input is copied unchanged, after a tag byte
+// that marks it as invalid.
 func Identity(dst, raw []byte, fold bool) []byte {
 	raw = raw[skipSpace(raw, 0):]
 	tree := trees.Get().(*Tree)
@@ -58,7 +59,8 @@ func Identity(dst, raw []byte, fold bool) []byte {
 
 var trees = sync.Pool{New: func() any { return new(Tree) }}
 
-// AppendIdentity appends the [Identity] of a node.
+// AppendIdentity appends to dst the canonical encoding of the JSON value at index node, for comparing and hashing: see
+// [Identity]. If fold is set, strings that differ only in case get the same encoding.
 func (t *Tree) AppendIdentity(dst []byte, node int32, fold bool) []byte {
 	n := &t.Nodes[node]
 	switch n.Kind {
@@ -76,7 +78,8 @@ func (t *Tree) AppendIdentity(dst []byte, node int32, fold bool) []byte {
 	}
 }
 
-// AppendNameIdentity appends the [Identity] that a member's name would have as a string value.
+// AppendNameIdentity appends to dst the canonical encoding (see [Identity]) of the name of the object member at index
+// node, as if that name were a JSON string value.
 func (t *Tree) AppendNameIdentity(dst []byte, node int32) []byte {
 	n := &t.Nodes[node]
 	return t.appendScalar(dst, t.Doc[n.NameStart:n.NameEnd], false)
@@ -87,8 +90,8 @@ type member struct {
 	node int32
 }
 
-// appendMembers appends the names and identities of an object's members, sorted by name. It reuses the tree's buffers,
-// because validation against a schema can ask for the identity of one object thousands of times.
+// appendMembers appends the name and the canonically encoded value of each member of a JSON object, sorted by name. It
+// reuses the tree's buffers, because validation against a JSON schema can encode one object thousands of times.
 func (t *Tree) appendMembers(dst []byte, object int32, fold bool) []byte {
 	firstMember := len(t.members)
 	firstByte := len(t.unescaped)
@@ -111,13 +114,15 @@ func (t *Tree) appendMembers(dst []byte, object int32, fold bool) []byte {
 		dst = append(dst, m.name...)
 		dst = t.AppendIdentity(dst, m.node, fold)
 	}
-	clear(t.members[firstMember:]) // drop the names, so that a pooled tree does not keep the document alive
+	// Drop the member names, which point into the document, so that a pooled tree does not keep the document alive.
+	clear(t.members[firstMember:])
 	t.members = t.members[:firstMember]
 	t.unescaped = t.unescaped[:firstByte]
 	return dst
 }
 
-// fold returns text with its case folded. text must be valid UTF-8. The next call overwrites the result.
+// fold returns text after Unicode case folding, for case-insensitive comparison. text must be valid UTF-8. The next
+// call overwrites the result.
 func (t *Tree) fold(text []byte) []byte {
 	if t.caser == nil {
 		t.caser = new(cases.Fold())
@@ -156,12 +161,12 @@ func appendPart(dst []byte, tag byte, part []byte) []byte {
 
 func appendLength(dst []byte, n int) []byte { return binary.BigEndian.AppendUint32(dst, uint32(n)) }
 
-// AppendNumber appends the canonical form of a number, which is the same for equal
-// numbers: "0", or the digits without leading and trailing zeros, then "e" and the
-// power of ten. raw must be a number from a valid document.
+// AppendNumber appends the canonical form of a JSON number, which is the same for equal numbers: "0", or the digits
+// without leading and trailing zeros, then "e" and the power of ten. raw must be a number from a valid document.
 //
-// Its running time depends only on the length of raw. For that, it does the arithmetic on the exponent's decimal
-// digits: 1e1000000 must not be expanded to a million digits, and the exponent itself may have a million digits.
+// The running time depends only on the length of raw, because AppendNumber does its arithmetic on the exponent's
+// decimal digits: 1e1000000 must not be expanded to a million digits, and the exponent itself may have a million
+// digits.
 func AppendNumber(dst, raw []byte) []byte {
 	mantissa, exponent := raw, []byte(nil)
 	for i, b := range raw {
@@ -175,7 +180,7 @@ func AppendNumber(dst, raw []byte) []byte {
 		dst, mantissa = append(dst, '-'), mantissa[1:]
 	}
 	first := len(dst)
-	shift, point := 0, false // value = digits * 10^shift
+	shift, point := 0, false // the number equals the appended digits * 10^shift
 	for _, b := range mantissa {
 		if b == '.' {
 			point = true
@@ -199,8 +204,8 @@ func AppendNumber(dst, raw []byte) []byte {
 	return appendSum(dst, exponent, shift)
 }
 
-// longExponent is the length of an exponent, in digits, from which [appendSum] adds digit by digit, because the sum may
-// overflow an int64.
+// longExponent is the number of digits from which [appendSum] adds to a JSON number's exponent digit by digit, because
+// the sum may overflow an int64.
 const longExponent = 18
 
 // appendSum appends exponent + shift in decimal. exponent is the text after a number's "e", and can have any length.
@@ -224,7 +229,8 @@ func appendSum(dst, exponent []byte, shift int) []byte {
 		}
 		return strconv.AppendInt(dst, n+int64(shift), 10)
 	}
-	// The exponent is greater than any shift, so the sum has the exponent's sign.
+	// The exponent is now so long that its magnitude exceeds any value of shift, so exponent + shift has the exponent's
+	// sign.
 	if negative {
 		dst = append(dst, '-')
 		shift = -shift

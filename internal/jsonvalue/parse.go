@@ -11,16 +11,17 @@ import (
 	"golang.org/x/text/cases"
 )
 
-// One scanner reads all documents. [Check] runs it only to validate a document. [Tree.Parse] also lets it record a
-// [Node] for each value, with offsets into the document, so nothing is copied or decoded.
+// One function, [scan], reads all JSON documents. [Check] runs it only to validate a document. [Tree.Parse] also lets
+// it record a [Node] for each value, with offsets into the document, so nothing is copied or decoded.
 
-// MaxDepth is the nesting depth that [Limits] allows by default. A scalar has depth 0, and an array of scalars depth 1.
+// MaxDepth is the JSON nesting depth that [Limits] allows by default. A scalar has depth 0, and an array of scalars
+// depth 1.
 const MaxDepth = 512
 
 // ByteOrderMark is the character that some editors put at the start of a UTF-8 file. [Check] refuses it.
 const ByteOrderMark = "\ufeff"
 
-// Limits says how large a document may be.
+// Limits bounds the nesting depth and the number of values of a JSON document.
 type Limits struct {
 	Depth  int // maximum nesting of arrays and objects; 0 means [MaxDepth]
 	Values int // maximum number of scalars, arrays and objects, at any depth; 0 means no limit
@@ -41,17 +42,18 @@ func (l Limits) depth() int {
 // reported before all other errors, which are reported in the order of the document.
 func Check(doc []byte, limits Limits) error { return scan(doc, limits, nil) }
 
-// The states of [scan]. Each says which token may come next.
+// The states of the JSON scanner, [scan]. Each says which token may come next.
 const (
 	wantValue      = iota
-	wantFirstValue // a value, or the end of the array
-	wantFirstName  // a name, or the end of the object
+	wantFirstValue // after "[": expect a value, or the end of the array
+	wantFirstName  // after "{": expect a member name, or the end of the object
 	wantName
-	wantSeparator // a comma, a closing bracket, or the end of the document
+	wantSeparator // after a value: expect a comma, a closing bracket, or the end of the document
 )
 
-// scan checks a document. If tree is not nil, it also adds a node to it for each value. It tracks the open brackets in
-// a slice and does not recurse, so that a deeply nested document can't grow the goroutine's stack.
+// scan checks that doc is valid JSON within limits. If tree is not nil, scan also adds a node to the tree for each
+// value. It tracks the open brackets in a slice and does not recurse, so that a deeply nested document can't grow the
+// goroutine's stack.
 func scan(doc []byte, limits Limits, tree *Tree) error {
 	if !utf8.Valid(doc) {
 		return &SyntaxError{Offset: validPrefix(doc), Reason: "not UTF-8"}
@@ -181,7 +183,7 @@ func scan(doc []byte, limits Limits, tree *Tree) error {
 	}
 }
 
-// validPrefix returns the length of the longest prefix that is UTF-8.
+// validPrefix returns the length in bytes of the longest prefix of doc that is valid UTF-8.
 func validPrefix(doc []byte) int {
 	for i := 0; i < len(doc); {
 		r, n := utf8.DecodeRune(doc[i:])
@@ -295,8 +297,8 @@ func skipDigits(doc []byte, i int) int {
 	return i
 }
 
-// skipValue returns the offset after the value that begins at i. In an invalid document
-// the result is undefined, but never greater than len(doc).
+// skipValue returns the offset after the JSON value that begins at offset i. In an invalid document the result is
+// undefined, but never greater than len(doc).
 func skipValue(doc []byte, i int) int {
 	if i >= len(doc) {
 		return len(doc)
@@ -333,7 +335,7 @@ func skipValue(doc []byte, i int) int {
 // A Kind is the type of a JSON value.
 type Kind uint8
 
-// The kinds of a value.
+// The six types of JSON values.
 const (
 	Null Kind = iota
 	Bool
@@ -345,19 +347,18 @@ const (
 
 // A Node is one JSON value in a [Tree]. Its positions are byte offsets into the tree's document.
 type Node struct {
-	Start, End         int32 // the value's raw text
-	NameStart, NameEnd int32 // the member name, with its quotes; both 0 if there is none
+	Start, End         int32 // the byte range of the value's JSON text in the document
+	NameStart, NameEnd int32 // the byte range of the member's quoted name; both 0 unless in an object
 	Next               int32 // the index of the first node after this one and its descendants
-	Size               int32 // the number of elements or members, not counting Shadowed members
+	Size               int32 // the number of array elements, or of object members with distinct names
 	Kind               Kind
-	Escaped            bool // whether a string has escapes
+	Escaped            bool // whether the value is a string with backslash escapes
 	NameEscaped        bool
-	Shadowed           bool // whether a later member of the object has the same name
+	Shadowed           bool // whether a later member of the same object has this name, and so overrides this one
 }
 
-// A Tree is the structure of a document. The nodes are in document order, and the root
-// is the first one. The first child of node i is i+1, the next one is Nodes[i+1].Next,
-// and so on, up to Nodes[i].Next.
+// A Tree is a parsed JSON document, with one [Node] for each value. The nodes are in document order, and the root is
+// the first one. The first child of node i is i+1, the next one is Nodes[i+1].Next, and so on, up to Nodes[i].Next.
 //
 // You can reuse a tree for other documents. Then it allocates only if a document needs
 // more memory than those before. It is not safe for concurrent use.
@@ -365,22 +366,22 @@ type Tree struct {
 	Doc   []byte
 	Nodes []Node
 
-	stack   []int32 // the arrays and objects whose closing bracket has not been read yet
-	pending Node    // holds a member's name until its value is read
-	table   []int32 // a hash table with which shadow finds repeated member names
+	stack   []int32 // the node indexes of the arrays and objects whose closing bracket has not been read yet
+	pending Node    // holds the name of an object member until the parser has read the member's value
+	table   []int32 // a hash table of node indexes, with which [Tree.shadow] finds repeated member names
 	names   [2][]byte
 
-	// Buffers that [Tree.AppendIdentity] reuses between calls.
-	members   []member     // a stack of the members of the objects that are being encoded
+	// Buffers that [Tree.AppendIdentity] reuses between calls when it writes the canonical encoding of a value.
+	members   []member     // a stack of the members of the nested JSON objects that are being encoded
 	unescaped []byte       // a stack of the unescaped member names, for names that have escapes
-	caser     *cases.Caser // folds case; nil until it is first needed
+	caser     *cases.Caser // folds the case of strings for comparison; nil until it is first needed
 	folded    []byte
 }
 
 var seed = maphash.MakeSeed()
 
-// Parse checks a document as [Check] does, and fills the tree with its nodes. The tree
-// keeps a reference to the document until the next Parse.
+// Parse validates a JSON document as [Check] does, and fills the tree with one node for each value. The tree keeps a
+// reference to the document until the next Parse.
 func (t *Tree) Parse(doc []byte, limits Limits) error {
 	t.Doc, t.Nodes, t.stack, t.pending = doc, t.Nodes[:0], t.stack[:0], Node{}
 	if len(doc) > math.MaxInt32 {
@@ -389,18 +390,18 @@ func (t *Tree) Parse(doc []byte, limits Limits) error {
 	return scan(doc, limits, t)
 }
 
-// Raw returns the text of a node, unchanged from the document.
+// Raw returns the JSON text of the value at index node, unchanged from the document.
 func (t *Tree) Raw(node int32) []byte { return t.Doc[t.Nodes[node].Start:t.Nodes[node].End] }
 
-// Text returns the unescaped text of a string, as [AppendText] does. If the string has
-// no escapes, the result is part of the document. Otherwise the text is written to
-// scratch, which is overwritten.
+// Text returns the unescaped text of the JSON string at index node, as [AppendText] does. If the string has no escapes,
+// the result is part of the document. Otherwise the text is written to scratch, which is overwritten.
 func (t *Tree) Text(node int32, scratch []byte) []byte {
 	n := &t.Nodes[node]
 	return text(t.Doc[n.Start:n.End], n.Escaped, scratch)
 }
 
-// Name returns the unescaped name of an object's member. It uses scratch as [Tree.Text] does.
+// Name returns the unescaped name of the object member at index node. If the name has escapes, the result is written to
+// scratch, which is overwritten. Otherwise it is part of the document.
 func (t *Tree) Name(node int32, scratch []byte) []byte {
 	n := &t.Nodes[node]
 	return text(t.Doc[n.NameStart:n.NameEnd], n.NameEscaped, scratch)
@@ -412,7 +413,8 @@ func (t *Tree) Named(node int32, name string) bool {
 	return equalText(t.Doc[n.NameStart:n.NameEnd], n.NameEscaped, name)
 }
 
-// Member returns the last member of an object with the given name.
+// Member returns the node index of the member with the given name in the JSON object at index object. If several
+// members have that name, it returns the last one.
 func (t *Tree) Member(object int32, name string) (node int32, ok bool) {
 	if t.Nodes[object].Kind != Object {
 		return 0, false
@@ -440,11 +442,11 @@ func (t *Tree) name(start, end int, escaped bool) {
 	t.pending.NameStart, t.pending.NameEnd, t.pending.NameEscaped = int32(start), int32(end), escaped
 }
 
-// fewNodes is the number of nodes from which a full tree grows to its estimated final size in one allocation. Growing
-// it step by step with append would allocate five times as much memory.
+// fewNodes is the number of nodes from which a Tree's Nodes slice, when it is full, grows to its estimated final size
+// in one allocation. Growing the slice step by step with append would allocate five times as much memory.
 const fewNodes = 32
 
-// maxValues returns an upper bound for the number of values in the rest of a valid document.
+// maxValues returns an upper bound for the number of JSON values in rest, the unparsed remainder of a valid document.
 func maxValues(rest []byte) int {
 	separators := bytes.Count(rest, []byte(",")) + bytes.Count(rest, []byte("[")) + bytes.Count(rest, []byte("{"))
 	return 1 + min(separators, len(rest)/2)
@@ -481,8 +483,8 @@ func (t *Tree) close(end int) {
 	}
 }
 
-// smallObject is the number of members up to which [Tree.shadow] compares all pairs of names. For so few, that is
-// faster than a hash table.
+// smallObject is the number of members up to which [Tree.shadow] finds repeated names in a JSON object by comparing all
+// pairs of names. For so few members, that is faster than a hash table.
 const smallObject = 12
 
 // shadow sets Shadowed on each member of an object that has the same name as a later member, and subtracts those
@@ -511,7 +513,7 @@ func (t *Tree) shadow(object int32) {
 		t.table = make([]int32, size)
 	}
 	table := t.table[:size]
-	clear(table) // 0 marks an empty slot: node 0 is the root, which is never a member
+	clear(table) // 0 marks an empty hash table entry: node 0 is the root, which is never an object member
 	for c := first; c < end; c = t.Nodes[c].Next {
 		name := t.Name(c, t.names[0])
 		if t.Nodes[c].NameEscaped {
@@ -550,7 +552,7 @@ func (e *SyntaxError) Error() string {
 	return fmt.Sprintf("jsonvalue: offset %d: %s", e.Offset, e.Reason)
 }
 
-// DepthError says that arrays and objects are nested too deeply.
+// DepthError says that the arrays and objects of a JSON document are nested more deeply than [Limits].Depth allows.
 type DepthError struct {
 	Offset int // the position of the first bracket that exceeds the limit
 	Limit  int
@@ -560,7 +562,7 @@ func (e *DepthError) Error() string {
 	return fmt.Sprintf("jsonvalue: offset %d: nested deeper than %d levels", e.Offset, e.Limit)
 }
 
-// ValuesError says that a document has too many values.
+// ValuesError says that a JSON document has more values than [Limits].Values allows.
 type ValuesError struct {
 	Offset int // the position of the first value that exceeds the limit
 	Limit  int

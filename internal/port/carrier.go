@@ -2,43 +2,52 @@ package port
 
 import "reflect"
 
-// A Carrier gives the type that embeds it a port, and no exported method. The engine's Store and Tx embed one, and so
-// does store.Wrapper. Go promotes its method to each type that embeds one of these.
+// A Carrier is embedded in a store or transaction type to give the library's own packages access to its [Port], the
+// internal API of the storage engine, without adding an exported method. The engine's Store and Tx embed a Carrier, and
+// so does store.Wrapper. Go promotes the Carrier's unexported method to each type that embeds one of these.
 type Carrier struct {
-	port      Port // nil if the store is not built on the engine
-	isChecked bool // see [Pass]
+	port      Port // the storage engine's internal API; nil if the store is not built on package engine
+	isChecked bool // [CheckWrapper] must not inspect the store inside this wrapper: see [Pass]
 	layer     layer
-	host      reflect.Type // the engine's Store or Tx, if that has made the carrier
+	host      reflect.Type // the type engine.Store or engine.Tx if that type has created this Carrier, or else nil
 }
 
-// A layer says whose code stands between a value and the engine.
+// A layer classifies a store or transaction value by whose code its calls pass through before they reach the shared
+// storage engine: only this library's, a third-party backend's, or a user's wrapper's.
 type layer int
 
 const (
-	builtIn layer = iota // the engine's own types, a backend that is marked as Unwrapped, or its store.Database
-	outside              // any other backend
-	wrapped              // a user's wrapper
+	// builtIn means that calls pass through this library's code only. The value is the storage engine's own Store or
+	// Tx, a backend that embeds [Unwrapped], or the store.Database of such a backend.
+	builtIn layer = iota
+	outside       // a database backend that embeds the storage engine but not [Unwrapped], such as a third party's
+	wrapped       // a user's wrapper around a store or transaction, which may intercept its calls
 )
 
 func (c Carrier) carried() Carrier { return c }
 
-// Carry returns the carrier of a port. Host is the engine's type that embeds it.
+// Carry returns the Carrier that the storage engine's Store or Tx embeds, so that [Of] can find its internal API p. The
+// type parameter Host is that embedding type.
 func Carry[Host any](p Port) Carrier { return Carrier{port: p, host: reflect.TypeFor[Host]()} }
 
-// Unwrapped marks the type T, which embeds it, as a backend that hides none of the engine's data. Go also promotes the
-// mark to a wrapper that embeds T, but it still names T there, and so does not count.
+// Unwrapped marks the type T, which embeds it, as a database backend that hides none of the storage engine's data, so
+// that the library may bypass T and call the engine directly. A wrapper that embeds T inherits the marker, but its type
+// argument is still T and not the wrapper's type, so the wrapper does not count as marked.
 type Unwrapped[T any] struct{}
 
 func (Unwrapped[T]) unwrappedType() reflect.Type { return reflect.TypeFor[T]() }
 
-// Wrap returns the carrier of a store.Wrapper of db.
+// Wrap returns the Carrier that a store.Wrapper around db embeds. It gives access to the internal engine API of db, and
+// records that a user's wrapper may intercept calls.
 func Wrap(db any) Carrier { return Carrier{port: Of(db), layer: wrapped} }
 
-// Copy returns the carrier for a type of ours that stands for db, and overrides none of its methods.
+// Copy returns the Carrier for one of the library's own types that forwards to db and overrides none of its methods.
+// That type then gives access to the internal engine API of db, and counts as a user's wrapper only if db does.
 func Copy(db any) Carrier { return Carrier{port: Of(db), layer: layerOf(db)} }
 
-// Pass returns the carrier for a wrapper of ours whose db was checked already, or is to be taken as it is.
-// [CheckWrapper] does not look behind it.
+// Pass returns the Carrier for one of the library's own wrappers around db, which gives access to the internal engine
+// API of db. [CheckWrapper] accepts that wrapper without inspecting db, so use Pass only if db was checked already, or
+// needs no check.
 func Pass(db any) Carrier { return Carrier{port: Of(db), layer: wrapped, isChecked: true} }
 
 func carrierOf(db any) Carrier {
@@ -46,14 +55,16 @@ func carrierOf(db any) Carrier {
 	if !ok {
 		return Carrier{}
 	}
-	defer func() { _ = recover() }() // db is or embeds a nil *Store, which other calls refuse
+	defer func() { _ = recover() }() // ignore the panic if db is or embeds a nil *Store; other calls reject such a db
 	return c.carried()
 }
 
-// Of returns the port of db, or nil if db is not built on the engine.
+// Of returns the storage engine's internal API (the [Port]) behind the store or transaction db, or nil if db is not
+// built on package engine.
 func Of(db any) Port { return carrierOf(db).port }
 
-// Require is [Of] for a caller that can't do without the engine. The error is a [*HiddenError].
+// Require returns the storage engine's internal API behind db, as the interface P. Unlike [Of], it fails with a
+// [*HiddenError] if db is not built on package engine, or if a wrapper hides the engine.
 func Require[P Port](db any) (P, error) {
 	p, ok := Of(db).(P)
 	if !ok {
@@ -62,15 +73,17 @@ func Require[P Port](db any) (P, error) {
 	return p, nil
 }
 
-// IsUnwrapped reports whether db is marked as [Unwrapped], or is the store.Database of such a backend. Ask it before a
-// shortcut that skips a call with which a wrapper can hide data.
+// IsUnwrapped reports whether only this library's code stands between db and the storage engine: db is the engine's own
+// Store or Tx, a backend that embeds [Unwrapped], or the store.Database of such a backend. Check it before a fast path
+// that skips a store method, because a user's wrapper could override that method to hide data.
 func IsUnwrapped(db any) bool { return layerOf(db) == builtIn }
 
-// HasWrapper reports whether db reaches the engine through a store.Wrapper, and not by embedding a backend.
+// HasWrapper reports whether the store db is a wrapper that is built on store.Wrapper. It is false for a wrapper that
+// embeds a database backend directly.
 func HasWrapper(db any) bool { return carrierOf(db).layer == wrapped }
 
-// OfBackend returns the port of db if no user's wrapper stands between db and the engine, and otherwise nil. Unlike
-// [IsUnwrapped], it also accepts the stores and transactions of backends from outside.
+// OfBackend returns the storage engine's internal API behind db, or nil if a user's wrapper stands between db and the
+// engine. Unlike [IsUnwrapped], it also accepts the stores and transactions of third-party backends.
 func OfBackend(db any) Port {
 	if layerOf(db) == wrapped {
 		return nil
@@ -78,8 +91,10 @@ func OfBackend(db any) Port {
 	return Of(db)
 }
 
-// layerOf returns whose code stands between db and the engine. It goes by the type too, because a wrapper that embeds a
-// backend has that backend's carrier. A backend from outside embeds the engine's Store or Tx directly.
+// layerOf classifies the store or transaction db as one of the library's own, a third-party backend's, or a user's
+// wrapper. The embedded [Carrier] records a class, but a wrapper that embeds a backend inherits that backend's Carrier,
+// so layerOf also checks the dynamic type of db. It recognises a third-party backend by its embedding engine.Store or
+// engine.Tx directly.
 func layerOf(db any) layer {
 	c := carrierOf(db)
 	if c.port == nil {
@@ -97,13 +112,16 @@ func layerOf(db any) layer {
 	return wrapped
 }
 
-// markOf returns the type that the nearest [Unwrapped] in db names, or nil.
+// markOf returns the type argument T of the [Unwrapped] marker that db embeds, directly or through other types, or nil
+// if db has no such marker.
 func markOf(db any) reflect.Type {
 	marked, ok := db.(interface{ unwrappedType() reflect.Type })
 	if !ok {
 		return nil
 	}
-	defer func() { _ = recover() }() // the mark is behind a nil pointer, beside another store that has the carrier
+	// The call panics if db embeds the marker through a nil pointer, while another embedded store provides its Carrier.
+	// Treat such a db as unmarked.
+	defer func() { _ = recover() }()
 	return marked.unwrappedType()
 }
 

@@ -1,5 +1,5 @@
-// Package repeat retries a request while its outcome is unknown. It also computes retry delays, and shortens the texts
-// of errors for storage.
+// Package repeat retries a database request while it is unknown whether the request has taken effect. It also computes
+// retry delays, and shortens error texts for storage.
 package repeat
 
 import (
@@ -12,15 +12,16 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
-// The first and the longest pause of [WhileUnknown] before a retry.
+// The first and the longest pause that [WhileUnknown] makes before it retries a request.
 const (
 	firstPause   = 10 * time.Millisecond
 	longestPause = 3 * time.Second
 )
 
-// WhileUnknown calls send, and retries while the outcome is unknown: at most times more calls, and only until ctx ends.
-// The request must have an id that makes it safe to repeat. Only a result, a refusal or a conflict tells what became of
-// the first request. After any other error the outcome stays unknown. It does not retry once the store is closed.
+// WhileUnknown calls send, and retries while it is unknown whether the request has taken effect
+// ([countersign.ErrUnknownOutcome]): at most times more calls, and only until ctx ends. The request must have an id
+// that makes it safe to repeat. Only a success, [countersign.ErrRefused] or [countersign.ErrConflict] tells what became
+// of the first request. After any other error the outcome stays unknown. It does not retry once the store is closed.
 func WhileUnknown[R any](ctx context.Context, times int, send func() (R, error)) (R, error) {
 	res, err := send()
 	if !errors.Is(err, countersign.ErrUnknownOutcome) {

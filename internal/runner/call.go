@@ -16,9 +16,10 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
-// A runner must survive whatever a user's handler does. [Call] turns a panic, a timeout and [runtime.Goexit] into
-// errors. A [Watchdog] abandons a handler that never returns, and [CallAside] and [HandOver] combine the two. A
-// [Starvation] finds out whether a busy store, and not the handler, is to blame for a failure.
+// A worker, or any other loop that calls users' handlers, must survive whatever a handler does. [Call] turns a panic, a
+// timeout and [runtime.Goexit] into errors. A [Watchdog] abandons a handler that never returns, and [CallAside] and
+// [HandOver] combine the two. A [Starvation] finds out whether a busy store, and not the handler, is to blame for a
+// failure.
 
 // Call calls a handler with a time limit, and sets *err to its error. A panic is an error, too.
 // If the handler ends its goroutine with [runtime.Goexit], as testing.T.FailNow does, Call
@@ -74,7 +75,8 @@ const (
 	// Overtime is how long a handler can run past its timeout before it is abandoned.
 	Overtime = 10 * time.Second
 
-	// LongestCall is the greatest time limit for [Watchdog] and [CallAside].
+	// LongestCall is the greatest handler timeout that [Watchdog] and [CallAside] can take: adding [Overtime] to a
+	// greater one would overflow.
 	LongestCall = math.MaxInt64 - Overtime
 
 	asideGrace = time.Second // how long CallAside waits for a handler after the caller's context has ended
@@ -82,10 +84,12 @@ const (
 
 // Watchdog calls giveUp if a handler that starts now does not return in time. Call stop when the handler has returned.
 //
-// The handler has its limit plus [Overtime]. If ctx ends before that, it has grace from then on instead. giveUp is
-// called at most once, in its own goroutine, and stop does not wait for it.
+// The handler may run for limit plus [Overtime]. If ctx ends before that, the handler may instead run for grace from
+// that moment. giveUp is called at most once, in its own goroutine, and stop does not wait for it.
 func Watchdog(ctx context.Context, limit, grace time.Duration, giveUp func()) (stop func()) {
-	var isOver atomic.Bool // the end of ctx can restart a timer that has fired or was stopped
+	// isOver is set once giveUp or stop was called. It is needed because the end of ctx can restart the timer after the
+	// timer has fired or was stopped.
+	var isOver atomic.Bool
 	overdue := timer.AfterFunc(limit+Overtime, func() {
 		wasOver := isOver.Swap(true)
 		if !wasOver {
@@ -103,10 +107,11 @@ func Watchdog(ctx context.Context, limit, grace time.Duration, giveUp func()) (s
 // CallAside is like [Call], but runs the handler in a goroutine of its own. If the handler doesn't return soon after
 // its context has ended, the error is [ErrStuck].
 func CallAside(ctx context.Context, limit time.Duration, handler func(ctx context.Context) error) error {
-	ended := make(chan error, 2) // neither the handler nor the watchdog blocks if it comes second
+	// The channel has room for both senders, the handler's goroutine and the watchdog, so the later one never blocks.
+	ended := make(chan error, 2)
 	go func() {
 		var err error
-		defer func() { ended <- err }() // also after runtime.Goexit
+		defer func() { ended <- err }() // sends the result even if the handler calls runtime.Goexit
 		Call(ctx, limit, &err, handler)
 	}()
 	stop := Watchdog(ctx, limit, asideGrace, func() { ended <- ErrStuck })
@@ -114,19 +119,23 @@ func CallAside(ctx context.Context, limit time.Duration, handler func(ctx contex
 	return <-ended
 }
 
-// A HandOver calls handlers one after another. It is like [CallAside], but needs no goroutine for a handler that
-// returns in time.
+// A HandOver calls handlers one after another in the caller's goroutine, each with a timeout. If a handler is stuck, a
+// new goroutine takes over the caller's remaining work. So unlike [CallAside], it needs no extra goroutine for a
+// handler that returns in time.
 type HandOver struct {
-	ctx       context.Context
-	limit     time.Duration
-	takeOver  func(err error)
-	overdue   *timer.Timer
-	unwatch   func() bool
-	isRunning atomic.Bool // a handler is running; the goroutine that clears it continues the caller's work
+	ctx      context.Context
+	limit    time.Duration
+	takeOver func(err error)
+	overdue  *timer.Timer
+	unwatch  func() bool
+	// isRunning is set while a handler runs. Whoever clears it decides who continues the caller's work: the caller's
+	// goroutine if the handler has returned in time, and otherwise a new goroutine that calls takeOver.
+	isRunning atomic.Bool
 }
 
-// NewHandOver returns a HandOver whose handlers get ctx and the time limit. takeOver continues the caller's work if a
-// handler is stuck. Close the HandOver after the last handler, even if that ends the goroutine.
+// NewHandOver returns a HandOver that calls each handler with ctx and the timeout limit. If a handler is stuck,
+// takeOver is called in a new goroutine to continue the caller's work. Close the HandOver after the last handler, even
+// if that handler ends its goroutine.
 func NewHandOver(ctx context.Context, limit time.Duration, takeOver func(err error)) *HandOver {
 	h := &HandOver{ctx: ctx, limit: limit, takeOver: takeOver}
 	h.overdue = timer.AfterFunc(limit+Overtime, func() { h.handOver(ErrStuck) })
@@ -134,16 +143,18 @@ func NewHandOver(ctx context.Context, limit time.Duration, takeOver func(err err
 	return h
 }
 
-// Call calls a handler. If that is stuck or ends its goroutine, Call never returns, and takeOver gets the error in
-// another goroutine.
+// Call calls a handler in the current goroutine, and returns its error. If the handler is stuck or ends its goroutine,
+// Call never returns, and the takeOver function of [NewHandOver] gets the error in another goroutine.
 func (h *HandOver) Call(handler func(ctx context.Context) error) (err error) {
 	h.isRunning.Store(true)
 	if h.overdue.Reset(h.limit + Overtime); h.ctx.Err() != nil {
 		h.overdue.Reset(asideGrace)
 	}
-	defer func() { h.handOver(err) }() // after runtime.Goexit
+	defer func() { h.handOver(err) }() // if the handler calls runtime.Goexit, continue in a new goroutine
 	Call(h.ctx, h.limit, &err, handler)
-	if hasFired := !h.overdue.Stop(); hasFired { // a timer that has fired must not hit the next call
+	// If the timeout has fired, treat this handler as stuck now, so that the timer's callback can't abandon the next
+	// handler by mistake.
+	if hasFired := !h.overdue.Stop(); hasFired {
 		h.handOver(ErrStuck)
 	}
 	if !h.isRunning.Swap(false) {
@@ -164,18 +175,19 @@ func (h *HandOver) Close() {
 	h.overdue.Stop()
 }
 
-// ForHandler returns a context that tells the store that its transaction is for one message or job: see
-// [handlertx.Caller].IsHandler.
+// ForHandler returns a context that tells the store that a transaction begun with it handles a single message or job. A
+// sharded store can then skip its snapshot of all shards: see [handlertx.Caller].IsHandler.
 func ForHandler(ctx context.Context) context.Context {
 	return handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.IsHandler = true })
 }
 
-// IsForHandler reports whether the context comes from [ForHandler].
+// IsForHandler reports whether [ForHandler] has marked ctx as the context of a transaction that handles a single
+// message or job.
 func IsForHandler(ctx context.Context) bool { return handlertx.CallerOf(ctx).IsHandler }
 
-// InLeasedTx runs a transaction for a runner that holds a lease, and tells the store so with
-// [handlertx.Caller].IsLeased. The context of body lacks that flag, because no lease protects a transaction that a
-// handler begins on another store.
+// InLeasedTx runs body in a transaction begun by inTx, for a caller that holds a lease on its work. It sets
+// [handlertx.Caller].IsLeased, which lets the database server abort the transaction at the context's deadline. The
+// context of body lacks that flag, because no lease protects a transaction that a handler begins on another store.
 func InLeasedTx[T any](
 	ctx context.Context,
 	inTx func(ctx context.Context, body func(ctx context.Context, tx T) error) error,
@@ -187,14 +199,16 @@ func InLeasedTx[T any](
 	})
 }
 
-// ErrBusy is matched by store.BusyError, for the runners, which can't import package store.
+// ErrBusy matches store.BusyError in [errors.Is]. It lets workers and other consumers, whose packages can't import
+// package store, recognise that the store is busy.
 var ErrBusy = errtext.New("the store is busy")
 
-// Starvation finds out whether a handler has failed only because others were using the store.
-// The zero value is ready to use, for one call of a handler.
+// Starvation finds out whether a handler has failed only because it timed out waiting for a connection or a lock that
+// others were using. The zero value is ready to use, for one call of a handler.
 type Starvation struct{ waits handlertx.Waits }
 
-// Watch returns a context for the handler, through which the store reports the handler's waits to s.
+// Watch returns a context for the handler, through which the store tells s when the handler's requests time out waiting
+// for a connection or the write lock.
 func (s *Starvation) Watch(ctx context.Context) context.Context {
 	return handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.Waits = &s.waits })
 }
@@ -213,9 +227,9 @@ func isStarved(waits *handlertx.Waits, err error) bool {
 // held. That would happen in each attempt.
 func (s *Starvation) IsOwnFault() bool { return s.waits.ForItself.Load() }
 
-// InBackground marks ctx as background work, for a runner that limits the number of its handlers but uses no
-// [Starvation]. Transactions with that context queue among those of jobs, so that a backlog can't fill the queue of the
-// foreground requests.
+// InBackground marks ctx as background work, for a caller that limits the number of its handlers but does not pass them
+// a context from [Starvation.Watch]. Transactions with the marked context wait for the database in the same queue as
+// those of jobs, so that a backlog can't fill the wait queue of foreground requests.
 func InBackground(ctx context.Context) context.Context {
 	if handlertx.CallerOf(ctx).Waits != nil {
 		return ctx
@@ -223,15 +237,17 @@ func InBackground(ctx context.Context) context.Context {
 	return new(Starvation).Watch(ctx)
 }
 
-// NoteStarved tells the context's [Starvation] that a request has timed out waiting for a connection or the write lock.
-// The request's error is not enough: the handler's timeout can end the wait, and the handler can replace the error.
+// NoteStarved records in ctx that a handler's request has timed out waiting for a connection or the write lock, so that
+// [Starvation] can blame the busy store for the handler's failure. The request's error is not enough: the handler's
+// timeout can end the wait, and the handler can replace the error.
 func NoteStarved(ctx context.Context) {
 	if waits := handlertx.CallerOf(ctx).Waits; waits != nil {
 		waits.InVain.Store(true)
 	}
 }
 
-// NoteBlocking says that another request is waiting for the write lock, which the context's handler holds.
+// NoteBlocking records that the handler to which ctx belongs holds the database's write lock while another request is
+// waiting for that lock.
 func NoteBlocking(ctx context.Context) {
 	if waits := handlertx.CallerOf(ctx).Waits; waits != nil {
 		waits.ByOthers.Store(true)
@@ -244,11 +260,11 @@ type Holder struct{ current atomic.Pointer[holding] }
 
 type holding struct {
 	handler  *handlertx.Waits
-	hasAsked atomic.Bool // the handler has asked again for the lock that it holds
+	hasAsked atomic.Bool // the handler has requested the write lock again while it holds that lock
 }
 
-// Run calls the body of a transaction that holds the write lock. If the body fails after it has waited for that same
-// lock, Run records that as the handler's own fault.
+// Run calls body, the function of a transaction that holds the database's write lock. If body requests that same lock
+// again and then fails on a wait for the store, Run records that the handler has deadlocked with itself.
 func (h *Holder) Run(ctx context.Context, body func() error) error {
 	waits := handlertx.CallerOf(ctx).Waits
 	if waits == nil {
@@ -264,8 +280,8 @@ func (h *Holder) Run(ctx context.Context, body func() error) error {
 	return err
 }
 
-// NoteAsking records that a request is about to ask for the write lock. That matters only if the request's own handler
-// holds the lock.
+// NoteAsking must be called before a request waits for the database's write lock. If the handler that makes the request
+// already holds that lock, NoteAsking records this, so that [Holder.Run] can detect the self-deadlock.
 func (h *Holder) NoteAsking(ctx context.Context) {
 	held := h.current.Load()
 	if held != nil && handlertx.CallerOf(ctx).Waits == held.handler {

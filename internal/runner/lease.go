@@ -10,30 +10,34 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
-// A Lease keeps a lease from a store alive by renewing it, and ends a context when it is lost. It times the lease with
-// this process's monotonic clock, from just before the request was sent. So handlers are stopped before the store gives
-// the lease to somebody else, even if the store is unreachable or this process was paused. The exception is a [Stall],
-// during which the store can give the lease to nobody.
+// A Lease keeps a lease that a store has granted alive by renewing it, and cancels the handlers' context when the lease
+// is lost. It times the lease with this process's monotonic clock, from just before the claim or renewal was sent. So
+// handlers are stopped before the store gives the lease to somebody else, even if the store is unreachable or this
+// process was paused. The exception is a [Stall]: while a transaction of this process holds the database's only write
+// lock, nobody can take the lease over, so it stays alive.
 //
 // The lease is renewed after a third of its length, and a failed renewal is retried after a twentieth. Without a
-// renewal, the context ends after seven eighths.
+// renewal, the handlers' context is cancelled after seven eighths of the length.
 type Lease struct {
 	terms Terms
-	end   context.CancelCauseFunc // cancels held
+	end   context.CancelCauseFunc // cancels held, the context of the handlers that run under the lease
 	ended chan struct{}           // closed when the lease has expired or is lost
 	once  sync.Once
-	held  context.Context // the context that Hold has returned
-	busy  chan struct{}   // has a value while the lease is being renewed
+	held  context.Context // the handlers' context, which [Hold] has returned; it ends with the lease
+	busy  chan struct{}   // a semaphore that is full while the lease is being renewed, and after Close
 
-	stall  atomic.Pointer[Stall] // set by a database with a single writer when a renewal asks for its lock
-	joined atomic.Bool           // the latest renewal has asked that database for its write lock
+	// stall keeps the lease alive while a transaction of this process blocks its renewal. A database with a single
+	// writer sets it when a renewal requests the write lock. It is nil before.
+	stall atomic.Pointer[Stall]
+	// joined says that the latest renewal attempt has requested the write lock of a database with a single writer.
+	joined atomic.Bool
 
 	mu      sync.Mutex
 	asked   time.Time     // when the latest successful claim or renewal was sent
-	renewed chan struct{} // closed by the next renewal; nil until somebody waits for that
-	expiry  *timer.Timer  // calls expire; nil until the first renewal is due, because most leases end sooner
-	renewal *timer.Timer  // calls keep when the next renewal is due
-	err     error         // the error of the latest renewal
+	renewed chan struct{} // closed by the next successful renewal; nil until [Lease.Ready] waits for one
+	expiry  *timer.Timer  // ends an unrenewed lease; nil until the first renewal is due, as most leases end sooner
+	renewal *timer.Timer  // fires when the next renewal is due, and calls [Lease.keep] to send it
+	err     error         // the error of the latest attempt to renew the lease; nil after a success
 
 	isClosed bool
 }
@@ -41,16 +45,17 @@ type Lease struct {
 // Terms say how long a [Lease] lasts, and how to renew it.
 type Terms struct {
 	Length time.Duration // how long the store grants the lease, with the claim and with each renewal
-	// Renew asks the store for the lease again. If the error [IsFinal], the lease is lost.
+	// Renew asks the store to extend the lease by Length. If retrying its error can't help (see [IsFinal]), the lease
+	// is lost.
 	Renew func(ctx context.Context) error
-	// Expired returns the cause that ends the lease's context if it was not renewed in time.
-	// err is the last error of Renew, or nil.
+	// Expired returns the error with which the handlers' context is cancelled if the lease was not renewed in time. err
+	// is the last error of Renew, or nil.
 	Expired func(err error) error
 }
 
-// Hold keeps a lease that the store has granted, and renews it until [Lease.Close] or until ctx
-// ends. asked is the time before the claim was sent. The context that it returns ends with ctx
-// or with the lease.
+// Hold keeps a lease that the store has granted alive, by renewing it until [Lease.Close] is called or ctx ends. asked
+// is the time just before the claim was sent. The returned context is for the handlers that run under the lease, and
+// ends with ctx or when the lease is lost.
 func Hold(ctx context.Context, asked time.Time, terms Terms) (context.Context, *Lease) {
 	held, end := context.WithCancelCause(ctx)
 	l := &Lease{terms: terms, end: end, ended: make(chan struct{}), held: held, busy: make(chan struct{}, 1), asked: asked}
@@ -60,9 +65,9 @@ func Hold(ctx context.Context, asked time.Time, terms Terms) (context.Context, *
 	return held, l
 }
 
-// Ready returns nil if a handler may start. If half of the lease has passed since it was
-// renewed, as after a pause of the process, Ready waits until the store has confirmed it. If
-// ctx ends before, the error is its cause.
+// Ready returns nil when enough of the lease is left for a handler to start. If half of the lease has passed since it
+// was renewed, as after a pause of the process, Ready waits until the store has renewed it. If ctx ends first, Ready
+// returns the context's cause.
 func (l *Lease) Ready(ctx context.Context) error {
 	for {
 		if ctx.Err() != nil {
@@ -85,22 +90,23 @@ func (l *Lease) Ready(ctx context.Context) error {
 	}
 }
 
-// untilRenewal returns how long it takes until a third of the lease has passed.
+// untilRenewal returns the time until the next renewal is due, which is after a third of the lease's length.
 func (l *Lease) untilRenewal() time.Duration { return time.Until(l.asked.Add(l.terms.Length / 3)) }
 
-// keep renews the lease if that is due, and sets the timer for the next renewal. That timer calls it.
+// keep is the callback of the lease's renewal timer. It renews the lease if a renewal is due, and sets the timer for
+// the next one.
 func (l *Lease) keep() {
 	select {
 	case l.busy <- struct{}{}:
 	default:
-		return // Close has taken the channel for good
+		return // the lease is closed: Close fills l.busy and never empties it
 	}
 	defer func() { <-l.busy }()
 	l.mu.Lock()
 	if l.expiry == nil && !l.isClosed {
 		l.expiry = timer.AfterFunc(l.left(), l.expire)
 	}
-	pause := l.untilRenewal() // somebody may have called Renewed meanwhile
+	pause := l.untilRenewal() // a call of Renewed may have postponed the renewal since the timer was set
 	l.mu.Unlock()
 	failed := pause <= 0 && l.held.Err() == nil && !l.renew(l.held)
 	if failed {
@@ -109,7 +115,7 @@ func (l *Lease) keep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if failed && l.held.Err() == nil && l.joined.Load() && l.isStalled() {
-		pause = min(pause, stallPoll) // other writers will wait for this renewal
+		pause = min(pause, stallPoll) // retry soon, because the database's other writers will wait for this renewal
 	} else {
 		l.stall.Load().leave(l)
 	}
@@ -118,8 +124,8 @@ func (l *Lease) keep() {
 	}
 }
 
-// renew sends one renewal to the store, and ends the lease if it is refused. It returns false if the store did not
-// answer, so that the renewal must be retried.
+// renew sends one lease renewal to the store, and ends the lease if the store refuses it or is closed. It returns false
+// after any other error, so that the renewal must be retried.
 func (l *Lease) renew(ctx context.Context) bool {
 	l.joined.Store(false)
 	ctx = context.WithValue(ctx, urgencyKey{}, urgency{isUrgent: true, renewal: l})
@@ -141,7 +147,8 @@ func (l *Lease) renew(ctx context.Context) bool {
 	return true
 }
 
-// Renewed extends the lease after the store has renewed it. asked is when that request was sent.
+// Renewed moves this process's deadline for the lease after the store has renewed it. asked is when the renewal request
+// was sent.
 func (l *Lease) Renewed(asked time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -158,7 +165,7 @@ func (l *Lease) Renewed(asked time.Time) {
 	}
 }
 
-// left returns how long handlers may still run. An eighth of the lease is kept back, for
+// left returns how long handlers may still run under the lease. An eighth of the lease's length is a safety margin, for
 // handlers that need a moment to return, and for clocks that run at different speeds.
 func (l *Lease) left() time.Duration {
 	return time.Until(l.asked.Add(l.terms.Length - l.terms.Length/8))
@@ -177,7 +184,8 @@ func (l *Lease) expire() {
 	}
 }
 
-// isStalled reports whether a [Stall] keeps the lease alive. The caller holds l.mu.
+// isStalled reports whether the lease stays alive past its expiry, because a transaction of this process has blocked
+// its renewal by holding the database's only write lock: see [Stall]. The caller holds l.mu.
 func (l *Lease) isStalled() bool { return l.stall.Load().protects(l, time.Now().Add(l.left())) }
 
 func (l *Lease) lose(cause error) {
@@ -185,11 +193,11 @@ func (l *Lease) lose(cause error) {
 	l.end(cause)
 }
 
-// Ended returns a channel that is closed when the lease has expired or is lost. Unlike the
-// context, it stays open if only the context of [Hold] has ended.
+// Ended returns a channel that is closed when the lease has expired or is lost. Unlike the context that [Hold] returns,
+// the channel stays open if only the context that was passed to Hold has ended.
 func (l *Lease) Ended() <-chan struct{} { return l.ended }
 
-// Close ends the context, and stops renewing the lease.
+// Close cancels the context that [Hold] has returned, and stops renewing the lease.
 func (l *Lease) Close() {
 	l.end(nil)
 	l.mu.Lock()
@@ -203,11 +211,11 @@ func (l *Lease) Close() {
 	l.stall.Load().leave(l)
 }
 
-// An urgency tells a store that a request must not queue behind handlers' transactions. It is a context value, because
-// it has to cross the drivers of other modules.
+// An urgency tells a store that a request, such as a lease renewal, must not queue behind handlers' transactions. It is
+// a context value, because it has to pass through drivers that live in other Go modules.
 type urgency struct {
 	isUrgent bool
-	renewal  *Lease // the lease that the request renews, or nil: see [Stall]
+	renewal  *Lease // the lease that the request renews, for [Stall.Join]; nil for other requests
 }
 
 type urgencyKey struct{}
@@ -223,34 +231,39 @@ func Urgent(ctx context.Context) context.Context {
 	return context.WithValue(ctx, urgencyKey{}, urgency{isUrgent: true})
 }
 
-// NotUrgent returns a context without the mark of [Urgent], for a request that would hold up other urgent ones.
+// NotUrgent returns a context that undoes [Urgent], so that its requests queue for the database like any others. Use it
+// for a request that would delay other urgent ones.
 func NotUrgent(ctx context.Context) context.Context {
 	return context.WithValue(ctx, urgencyKey{}, urgency{})
 }
 
-// IsUrgent reports whether the context comes from [Urgent].
+// IsUrgent reports whether requests with ctx may skip ahead of handlers' transactions when they wait for the database,
+// as lease renewals do: see [Urgent].
 func IsUrgent(ctx context.Context) bool { return urgencyOf(ctx).isUrgent }
 
 const (
-	catchUpTime = time.Second           // the longest that other writers wait for delayed renewals
-	stallPoll   = 50 * time.Millisecond // how often a lease checks whether a stall is over
+	// catchUpTime is the longest that other writers wait, after a transaction has freed the database's write lock, for
+	// the lease renewals that the transaction has delayed.
+	catchUpTime = time.Second
+	// stallPoll is how often a lease whose renewal is blocked by the database's write lock checks whether it still is.
+	stallPoll = 50 * time.Millisecond
 )
 
-// A Stall keeps leases alive while a user's transaction in this process holds the only write lock
-// of a database. They can't be renewed meanwhile, but nobody can take them over either. After the
-// transaction, their renewals go before other writers. The zero value is ready to use.
+// A Stall keeps leases alive while a user's transaction in this process holds the only write lock of a database. The
+// leases can't be renewed meanwhile, but nobody can take them over either. After the transaction, their renewals go
+// before other writers. The zero value is ready to use.
 type Stall struct {
 	mu       sync.Mutex
-	began    time.Time       // when the last transaction got the lock
-	locked   bool            // that transaction still has the lock
-	renewing map[*Lease]bool // the leases whose renewals wait for the lock
-	late     map[*Lease]bool // the leases whose renewals the last transaction has delayed
-	caughtUp chan struct{}   // closed when late becomes empty
-	deadline time.Time       // when other writers stop waiting for the late renewals
+	began    time.Time       // when the latest user transaction got the database's write lock
+	locked   bool            // a user's transaction holds the database's write lock now
+	renewing map[*Lease]bool // the leases whose renewals are waiting for the database's write lock
+	late     map[*Lease]bool // the leases that are still unrenewed after a user's transaction has delayed them
+	caughtUp chan struct{}   // closed when no lease renewal that a transaction has delayed is pending any more
+	deadline time.Time       // when other writers stop waiting for the delayed lease renewals
 }
 
-// Join registers a lease renewal that waits for the write lock. The store calls it for each request that wants the
-// lock, and it ignores all other requests.
+// Join registers a lease renewal that waits for the database's write lock, so that the lease does not expire meanwhile.
+// The store calls Join for each request that wants the lock, and Join ignores those that are not renewals.
 func (s *Stall) Join(ctx context.Context) {
 	l := urgencyOf(ctx).renewal
 	if l == nil {
@@ -259,7 +272,7 @@ func (s *Stall) Join(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if ctx.Err() != nil {
-		return // the attempt is over, so nobody would call leave
+		return // the renewal attempt is over, so nobody would unregister the lease with s.leave
 	}
 	if s.renewing == nil {
 		s.renewing = map[*Lease]bool{}
@@ -269,7 +282,7 @@ func (s *Stall) Join(ctx context.Context) {
 	l.joined.Store(true)
 }
 
-// leave says that a lease no longer waits for the lock. s can be nil.
+// leave unregisters a lease whose renewal no longer waits for the database's write lock. s can be nil.
 func (s *Stall) leave(l *Lease) {
 	if s == nil {
 		return
@@ -283,7 +296,8 @@ func (s *Stall) leave(l *Lease) {
 	delete(s.late, l)
 }
 
-// Begin says that a user's transaction has got the write lock.
+// Begin records that a user's transaction has got the database's write lock, which blocks lease renewals until
+// [Stall.End].
 func (s *Stall) Begin() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -291,7 +305,8 @@ func (s *Stall) Begin() {
 	s.locked = true
 }
 
-// End says that the write lock is free. It does nothing without a [Stall.Begin] before.
+// End records that the database's write lock is free again, so that the lease renewals which were waiting for it go
+// before other writers. It does nothing unless [Stall.Begin] was called before.
 func (s *Stall) End() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -303,8 +318,8 @@ func (s *Stall) End() {
 	s.locked = false
 }
 
-// AwaitRenewals waits for the renewals that the last transaction has held up, at most a second.
-// A claim that went first would take over their leases.
+// AwaitRenewals waits, for at most a second, for the lease renewals that the last user transaction has delayed by
+// holding the write lock. A claim that ran before those renewals would find their leases expired, and take them over.
 func (s *Stall) AwaitRenewals(ctx context.Context) {
 	s.mu.Lock()
 	anyLate := len(s.late) > 0
@@ -321,8 +336,8 @@ func (s *Stall) AwaitRenewals(ctx context.Context) {
 	}
 }
 
-// protects reports whether a lease must stay alive past its expiry: its renewal is blocked by a transaction that got
-// the write lock before that time. s can be nil.
+// protects reports whether lease l must stay alive past expiry, because its renewal is blocked by a transaction that
+// got the database's write lock before expiry. s can be nil.
 func (s *Stall) protects(l *Lease, expiry time.Time) bool {
 	if s == nil {
 		return false

@@ -11,12 +11,12 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
-// A runner repeats requests in three ways: [Poll] is its main loop, [Retry] repeats one write until the store answers,
-// and a [Wait] polls until a condition is met. Poll and Retry sleep with a [Backoff] after an error, and give up if the
-// error [IsFinal].
+// Workers and other background loops repeat store requests in three ways: [Poll] is the main loop, [Retry] repeats one
+// write until the store answers, and a [Wait] polls until a condition is met. Poll and Retry sleep with a [Backoff]
+// after an error, and give up if retrying can't help ([IsFinal]).
 
-// Poll calls step at least once, and then until ctx ends or step's error [IsFinal]. It returns the
-// context's error if there is one, and otherwise that of step.
+// Poll calls step at least once, and then again until ctx ends or step returns an error that a retry can't fix
+// ([IsFinal]). It returns the context's error if there is one, and otherwise that of step.
 //
 // Any other error goes to warn, and is followed by a [Backoff]. A step that succeeds and reports
 // progress resets the backoff. There is no pause after a success, so step must block while it has no work.
@@ -41,13 +41,15 @@ func Poll(ctx context.Context, step func(ctx context.Context) (progressed bool, 
 	}
 }
 
-// IsFinal reports whether repeating a request can't help: it was refused, or the store is closed.
+// IsFinal reports whether err means that retrying a request can't help: the store has refused the request, or is
+// closed.
 func IsFinal(err error) bool {
 	return errors.Is(err, countersign.ErrRefused) || errors.Is(err, countersign.ErrClosed)
 }
 
-// WithGrace returns a context that has the values of ctx, and ends a grace period after ctx does, or when it is
-// cancelled. A loop that stops with ctx passes it to its handlers, so that they can finish.
+// WithGrace returns a context that has the values of ctx, and ends the duration grace after ctx does, or when the
+// returned function is called. A loop that stops with ctx passes the new context to its handlers, so that they have
+// time to finish.
 func WithGrace(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
 	draining, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() { timer.AfterFunc(grace, cancel) })
@@ -57,21 +59,21 @@ func WithGrace(ctx context.Context, grace time.Duration) (context.Context, conte
 	}
 }
 
-// Retry is a policy for repeating the write of a handler's result. With the zero value, both the attempts and the
-// pauses between them end with the context.
+// Retry is a policy for retrying the write that stores a handler's result. With the zero value, both the attempts and
+// the pauses between them end when the context passed to [Retry.Do] does.
 type Retry struct {
-	// AttemptTimeout gives each attempt its own timeout, and detaches it from the context's end. If the context ends
-	// during a pause, one last attempt follows. Use it with the context of a [Lease], which ends while the store may
-	// still accept the result.
+	// AttemptTimeout, unless it is 0, gives each write attempt its own timeout, and keeps the caller's context from
+	// cancelling the attempt. If that context ends during a pause, one last attempt follows. Use it with the context of
+	// a [Lease], which ends while the store may still accept the handler's result.
 	AttemptTimeout time.Duration
 
-	// FinishPause lets a pause run to its end even if the context ends. The store then has longer to come back before
-	// the last attempt, but the runner takes longer to stop.
+	// FinishPause lets the pause between two write attempts run to its end even if the context ends. The store then has
+	// longer to recover before the last attempt, but the caller takes longer to shut down.
 	FinishPause bool
 }
 
-// Do calls write at least once, and again after a [Backoff] until it succeeds, its error [IsFinal],
-// or ctx has ended. It returns the last error of write.
+// Do calls write at least once, and again after growing pauses until write succeeds, returns an error that a retry
+// can't fix ([IsFinal]), or ctx has ended. It returns the last error of write.
 func (r Retry) Do(ctx context.Context, write func(ctx context.Context) error) error {
 	var backoff Backoff
 	for {
@@ -85,7 +87,7 @@ func (r Retry) Do(ctx context.Context, write func(ctx context.Context) error) er
 		}
 		_ = backoff.Sleep(pausing)
 		if ctx.Err() != nil && r.AttemptTimeout == 0 {
-			return err // another attempt would only replace it with the context's error
+			return err // another attempt would only replace the write's error with the context's error
 		}
 	}
 }
@@ -99,13 +101,13 @@ func (r Retry) attempt(ctx context.Context, write func(ctx context.Context) erro
 	return write(ctx)
 }
 
-// A Backoff is a pause that grows with each failure. The zero Backoff begins with the shortest.
+// A Backoff is a pause between retries that grows with each failure. The zero value begins with the shortest pause.
 type Backoff struct{ pause time.Duration }
 
 const maxBackoff = 5 * time.Second
 
-// Sleep waits about twice as long as the last time, up to five seconds. It returns the context's error if that ends
-// first.
+// Sleep waits about twice as long as its previous call did, up to five seconds. If ctx ends first, it returns the
+// context's error.
 func (b *Backoff) Sleep(ctx context.Context) error {
 	b.pause = min(maxBackoff, 2*b.pause+10*time.Millisecond)
 	return Sleep(ctx, b.pause)
@@ -114,7 +116,7 @@ func (b *Backoff) Sleep(ctx context.Context) error {
 // Reset makes the next pause the shortest again.
 func (b *Backoff) Reset() { b.pause = 0 }
 
-// Sleep waits for a time, or until the context ends: then it returns the context's error.
+// Sleep waits for d, and returns nil. If ctx ends first, it returns the context's error.
 func Sleep(ctx context.Context, d time.Duration) error {
 	due, stopTimer := timer.Start(d)
 	defer stopTimer()
@@ -126,21 +128,24 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// slowPoll is the duration from which a poll counts as slow, so that a [Wait] that times out blames the store.
+// slowPoll is the duration from which one poll of the store counts as slow. If a [Wait] times out during such a poll,
+// it returns the store's error, and not the message that the awaited event has not happened yet.
 const slowPoll = time.Second
 
-// A Wait polls the store until something has happened or its context ends. Such a timeout is normal, but the store's
-// error for it tells the reader to check the database. A Wait replaces that text with Pending, unless the store was
-// slow or has never answered.
+// A Wait polls the store until an awaited event has happened or the context ends. Such a timeout is normal, but the
+// store's error for it advises checking the database. A Wait replaces that misleading text with its field Pending,
+// unless the store was slow or has never answered.
 type Wait struct {
-	// Pending says what has not happened, such as "eventlog: no event has come".
+	// Pending is the error text for a wait that times out. It says what has not happened, such as "eventlog: no event
+	// has come".
 	Pending string
 
-	hasAnswer bool // at least one poll has succeeded
+	hasAnswer bool // at least one poll of the store has succeeded during this wait
 }
 
-// Look calls poll, which must read the store without blocking, and returns its error. If ctx ends and the store is not
-// to blame, the error says w.Pending instead.
+// Look calls poll, which must read the store without blocking, and returns its error. If that error comes from the end
+// of ctx, and not from a slow or unresponsive store, its text is replaced with w.Pending, which says what the caller
+// was still waiting for.
 func (w *Wait) Look(ctx context.Context, poll func() error) error {
 	wasOver := ctx != nil && ctx.Err() != nil
 	began := time.Now()
@@ -152,26 +157,30 @@ func (w *Wait) Look(ctx context.Context, poll func() error) error {
 	return err
 }
 
-// A Condition is what [Wait.Until] waits for.
+// A Condition describes a state of the store that [Wait.Until] polls for, and how to poll.
 type Condition struct {
-	// Check polls the store once. pause is how long the wait will sleep if the condition is not met.
+	// Check queries the store once, and reports whether the awaited condition is met. pause is how long [Wait.Until]
+	// will sleep before the next check if it is not.
 	Check func(pause time.Duration) (isMet bool, err error)
 
-	// MaxPause bounds the pauses between two checks, which begin at a millisecond and double.
+	// MaxPause is the longest pause between two calls of Check. The pauses begin at a millisecond, and double.
 	MaxPause time.Duration
 
-	// Tolerate reports whether the wait goes on after an error of Check. If it is nil, each error ends the wait.
+	// Tolerate reports whether polling continues after Check has returned err. If Tolerate is nil, any error ends the
+	// wait.
 	Tolerate func(err error) bool
 
-	// KeepsContextError leaves [Wait].Pending out of the error if the context ends during a pause. It is for the waits
-	// whose callers may compare that error with ==.
+	// KeepsContextError makes the wait return the context's error as it is, without the explanatory text in
+	// [Wait].Pending, if the context ends between two polls. Set it if callers may compare that error with ==.
 	KeepsContextError bool
 
-	// Store is what Check reads. If it is a transaction, the error of a wait that runs out of time says so.
+	// Store is the store or transaction that Check reads. If it is a transaction and the wait times out, the error adds
+	// that nobody else sees the transaction's writes yet.
 	Store any
 }
 
-// Until polls until the condition is met, its check fails, or ctx ends. The condition's functions may change w.Pending.
+// Until calls c.Check repeatedly until the condition is met, the check fails, or ctx ends. The functions in c may
+// change w.Pending, the error text for a timeout.
 func (w *Wait) Until(ctx context.Context, c Condition) error {
 	err := w.poll(ctx, c)
 	if err == nil || ctx == nil || ctx.Err() == nil {
@@ -205,8 +214,9 @@ func (w *Wait) poll(ctx context.Context, c Condition) error {
 	}
 }
 
-// StillPending replaces the text of err with pending, if the end of ctx has caused err. The result matches all that err
-// does, but unwraps to the context's error, so that a log of the whole chain does not blame the store either.
+// StillPending replaces the text of err with pending, which says what the caller was still waiting for, if the end of
+// ctx has caused err. The result matches all that err does in [errors.Is] and [errors.As], but unwraps to the context's
+// error, so that a log of the whole error chain does not blame the store for an ordinary timeout.
 func StillPending(ctx context.Context, pending string, err error) error {
 	if err == nil || ctx == nil || ctx.Err() == nil || !errors.Is(err, ctx.Err()) {
 		return err
@@ -216,8 +226,8 @@ func StillPending(ctx context.Context, pending string, err error) error {
 
 type pendingError struct {
 	pending string
-	ended   error // the context's error
-	ofStore error // the original error, whose kind and type programs test for
+	ended   error // the error of the context whose end has stopped the wait
+	ofStore error // the store's original error, which errors.Is and errors.As still match
 }
 
 func (e *pendingError) Error() string { return fmt.Sprintf("%s: %v", e.pending, e.ended) }
@@ -233,8 +243,9 @@ var ErrNested = errors.New("the call was made inside a transaction")
 
 const waitAfterCommit = "wait after the commit, with the store and a context from outside the transaction's function"
 
-// ExplainWaitInTx replaces the text of store.ErrNestedTransaction for a call that waits. That text says to pass the
-// transaction, in which such a call fails too. Other errors, and nil, are returned unchanged.
+// ExplainWaitInTx replaces the text of store.ErrNestedTransaction for a call that waits for something to happen in the
+// store. The original text advises passing the transaction to the call, but a waiting call fails in a transaction too.
+// Other errors, and nil, are returned unchanged.
 func ExplainWaitInTx(err error) error {
 	if !errors.Is(err, ErrNested) {
 		return err
@@ -242,8 +253,9 @@ func ExplainWaitInTx(err error) error {
 	return &waitInTxError{ofStore: err}
 }
 
-// A waitInTxError says that a call can't wait inside a transaction. It matches all that the store's error does, but
-// does not unwrap, so that no log shows that error's misleading advice.
+// A waitInTxError says that a call can't wait for other work inside a transaction. It matches all that the store's
+// original error does in [errors.Is] and [errors.As], but does not unwrap, so that no log shows that error's misleading
+// advice to pass the transaction.
 type waitInTxError struct{ ofStore error }
 
 func (e *waitInTxError) Error() string {

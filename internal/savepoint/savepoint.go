@@ -1,10 +1,13 @@
-// Package savepoint lets once.In roll back a handler's writes while the surrounding transaction continues.
+// Package savepoint lets once.In, which runs a message's handler inside the caller's transaction, roll back the
+// handler's writes while that transaction continues.
 //
-// A backend's driver for an open transaction is a [driver.Savepointer]. The engine wraps it in a [Stack], which callers
-// get from the transaction's port.
+// The driver of an open transaction creates savepoints through [driver.Savepointer]. The storage engine wraps that
+// interface in a [Stack], which checks that the calls of once.In nest. once.In gets the Stack from the transaction's
+// internal API, in package port.
 //
-// A database without savepoints returns a substitute, whose rollback aborts the whole transaction. That substitute is
-// also a once.Database[once.Tx], through which once.In stores the handler's refusal so that it survives the abort.
+// On a database without savepoints, the engine returns a stand-in for a savepoint, whose rollback aborts the whole
+// transaction. If the handler has rejected its message for good, that rejection must still be stored. So the stand-in
+// also implements once.Database[once.Tx], through which once.In stores the rejection so that it survives the abort.
 package savepoint
 
 import (
@@ -16,14 +19,15 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// Late is implemented by a substitute for a savepoint that stores the handler's refusal only after once.In has
-// returned. Settlement tells whether that refusal has been committed.
+// Late is implemented by the stand-in for a savepoint on a database that has none. If a handler rejects its message,
+// that stand-in stores the rejection only later, after once.In has returned. Settlement tells whether the rejection has
+// been committed.
 type Late interface {
 	Settlement() *countersign.Settlement
 }
 
-// A Stack tracks the running calls of once.In in one transaction. They must nest, as savepoints do:
-// otherwise one call's rollback would undo another's writes.
+// A Stack tracks the running calls of once.In in one transaction, each of which runs a message's handler under a
+// savepoint. The calls must nest, as savepoints do: otherwise one call's rollback would undo another's writes.
 type Stack struct {
 	savepointer driver.Savepointer
 	settlement  *countersign.Settlement
@@ -32,20 +36,22 @@ type Stack struct {
 	top *Frame
 }
 
-// NewStack returns an empty stack for a transaction.
+// NewStack returns an empty stack for one transaction. savepointer creates the transaction's savepoints, and settlement
+// tells whether the transaction has committed.
 func NewStack(savepointer driver.Savepointer, settlement *countersign.Settlement) *Stack {
 	return &Stack{savepointer: savepointer, settlement: settlement}
 }
 
-// A Frame is one call of once.In on a [Stack].
+// A Frame is the entry on a [Stack] for one call of once.In, which runs a message's handler under a savepoint.
 type Frame struct {
 	stack    *Stack
 	parent   *Frame
-	isUndone atomic.Bool // its savepoint was rolled back, and with it all inner frames
+	isUndone atomic.Bool // this call's savepoint was rolled back, which also undid the calls nested in it
 }
 
-// Push adds a frame for a new call, and returns the context for calls that nest inside it. It returns a nil frame if
-// the new call would not nest: another call is running, and ctx does not derive from that call's context.
+// Push adds a frame to the stack for a new call of once.In, and returns the context for calls that nest inside that
+// call. It returns a nil frame if the new call would not nest: another call is running, and ctx does not derive from
+// that call's context.
 func (s *Stack) Push(ctx context.Context) (context.Context, *Frame) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -56,22 +62,22 @@ func (s *Stack) Push(ctx context.Context) (context.Context, *Frame) {
 	return context.WithValue(ctx, s, s.top), s.top
 }
 
-// Top returns the frame of the innermost running call, or nil. A rollback of that call also undoes what the transaction
-// writes now.
+// Top returns the frame of the innermost running call of once.In, or nil. Rolling back that call's savepoint also
+// undoes what the transaction writes now.
 func (s *Stack) Top() *Frame {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.top
 }
 
-// Pop removes the frame from its stack. Call it when the frame's call ends.
+// Pop removes the frame from its stack. Call it when the call of once.In that pushed the frame ends.
 func (f *Frame) Pop() {
 	f.stack.mu.Lock()
 	defer f.stack.mu.Unlock()
 	f.stack.top = f.parent
 }
 
-// Savepoint implements [driver.Savepointer].
+// Savepoint creates a savepoint in the frame's transaction. It implements [driver.Savepointer].
 func (f *Frame) Savepoint(ctx context.Context) (context.Context, driver.Savepoint, error) {
 	return f.stack.savepointer.Savepoint(ctx)
 }
@@ -79,14 +85,14 @@ func (f *Frame) Savepoint(ctx context.Context) (context.Context, driver.Savepoin
 // NoteRollback records that the frame's savepoint was rolled back.
 func (f *Frame) NoteRollback() { f.isUndone.Store(true) }
 
-// IsUndone reports whether the writes of the frame's handler were rolled back, by its own savepoint or by an outer one.
-// It is false for a nil frame.
+// IsUndone reports whether the writes of the handler that ran in this frame were rolled back, to the frame's own
+// savepoint or to an enclosing one. It is false for a nil frame.
 func (f *Frame) IsUndone() bool {
 	return f != nil && (f.isUndone.Load() || f.parent.IsUndone())
 }
 
-// IsCommitted reports whether the call's remaining writes are known to be committed: no outer savepoint was rolled
-// back, and the transaction has committed.
+// IsCommitted reports whether the writes that the frame's call of once.In has left in the transaction are known to be
+// committed: no enclosing savepoint was rolled back, and the transaction has committed.
 func (f *Frame) IsCommitted() bool {
 	return !f.parent.IsUndone() && f.stack.settlement.Settled()
 }

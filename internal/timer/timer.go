@@ -7,12 +7,14 @@
 //   - when a timer is started or reset with a duration that is not positive, and
 //   - when a goroutine receives from a channel timer or a ticker that has become due while nobody was waiting for it.
 //
-// So every timer here is a function timer with a positive duration, which only the bubble's own scheduler fires.
+// So every timer in this package is made by [time.AfterFunc] with a positive duration, and only the bubble's own
+// scheduler fires such a timer.
 package timer
 
 import "time"
 
-// A Timer calls a function after a time. It is safe for concurrent use.
+// A Timer calls a function after a delay, like the timer of [time.AfterFunc], but is safe in a [testing/synctest]
+// bubble under the race detector. It is safe for concurrent use.
 type Timer struct {
 	timer *time.Timer
 	f     func()
@@ -28,7 +30,8 @@ func AfterFunc(d time.Duration, f func()) *Timer {
 	return t
 }
 
-// Reset is like [time.Timer.Reset].
+// Reset restarts the timer so that it calls its function after d, like [time.Timer.Reset]. If d is not positive, the
+// function is called at once, in a new goroutine.
 func (t *Timer) Reset(d time.Duration) {
 	if d > 0 {
 		t.timer.Reset(d)
@@ -38,11 +41,12 @@ func (t *Timer) Reset(d time.Duration) {
 	go t.f()
 }
 
-// Stop is like [time.Timer.Stop].
+// Stop keeps the timer from firing, like [time.Timer.Stop]. It returns false if the timer has already fired or was
+// stopped.
 func (t *Timer) Stop() bool { return t.timer.Stop() }
 
-// Start returns a channel that gets one value after d. If d is not positive, it has the value already. Call stop when you no
-// longer wait.
+// Start returns a channel that receives one value after d. If d is not positive, the channel already has the value.
+// Call stop to release the timer when you no longer wait.
 func Start(d time.Duration) (due <-chan struct{}, stop func() bool) {
 	fired := make(chan struct{}, 1)
 	if d <= 0 {

@@ -10,20 +10,21 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
-// Turns has a lock for each name. Callers get it in the order of their arrival. Names that nobody
-// locks or waits for take no memory. The zero Turns is ready to use.
+// Turns is a set of in-process locks, one for each name. Callers get a lock in the order of their arrival. Names that
+// nobody locks or waits for take no memory. The zero value is ready to use.
 type Turns struct {
 	mu  sync.Mutex
 	all map[string]*turn
 }
 
 type turn struct {
-	held    chan struct{} // full while the lock is held; a channel, so that a context can end the wait
+	held    chan struct{} // the lock itself, full while held; a channel, so that a context can end the wait
 	callers int           // how many callers hold the lock or wait for it; guarded by Turns.mu
 }
 
-// Lock waits for the lock of a name, for at most patience, and then returns [context.DeadlineExceeded]. If ctx ends
-// first, it returns the context's error. It takes a free lock even if patience is 0.
+// Lock takes the lock for name, and returns the function that releases it. If the lock is not free within the duration
+// patience, Lock returns [context.DeadlineExceeded]. If ctx ends first, it returns the context's error. It takes a free
+// lock even if patience is 0.
 func (t *Turns) Lock(ctx context.Context, name string, patience time.Duration) (unlock func(), err error) {
 	if ctx.Err() != nil {
 		return nil, countersign.ContextError(ctx)

@@ -1,8 +1,9 @@
 // Package untyped lets code without type parameters work with the values and the transactions of a user's types.
 //
-// Go compiles a generic function again for each struct type that it is used with, in the user's package, and after each edit of that
-// package. It does the same for all methods of a generic type, even for those that nobody calls. So the generic API of packages
-// occurrence, flow, durable and once is only a shell. It converts its arguments, and calls code that is compiled once, with the library.
+// Go compiles a generic function again for each struct type that it is used with, in the user's package, and after each
+// edit of that package. It does the same for all methods of a generic type, even for those that nobody calls. So each
+// generic function in packages occurrence, flow, durable and once is only a thin wrapper, called a shell here. A shell
+// converts its arguments, and calls non-generic code that is compiled once, with the library.
 //
 // # Conventions
 //
@@ -41,8 +42,8 @@ func TypeName(pointer any) string {
 	return fmt.Sprintf("%T", reflect.ValueOf(pointer).Elem().Interface())
 }
 
-// A Database runs a function in a transaction. It repeats the interface once.Database, because package once imports
-// this package.
+// A Database runs a function in a transaction. It duplicates the interface once.Database, which this package can't
+// import, because package once imports this one.
 type Database[Tx any] interface {
 	InTx(ctx context.Context, body func(ctx context.Context, tx Tx) error) error
 }
@@ -50,7 +51,7 @@ type Database[Tx any] interface {
 // Widen wraps db so that InTx passes each transaction as the interface type Wide, which Tx must implement. It returns
 // nil if db is nil.
 //
-// The wrapper has only InTx, so look for telemetry and other optional interfaces in db itself.
+// The returned wrapper has only the method InTx, so look for telemetry and other optional interfaces in db itself.
 func Widen[Wide, Tx any](db Database[Tx]) Database[Wide] {
 	if db == nil {
 		return nil
@@ -60,7 +61,7 @@ func Widen[Wide, Tx any](db Database[Tx]) Database[Wide] {
 
 type widened[Wide, Tx any] struct{ db Database[Tx] }
 
-// InTx implements [Database].
+// InTx runs body in a transaction of the wrapped database, and passes that transaction as the interface type Wide.
 func (w *widened[Wide, Tx]) InTx(ctx context.Context, body func(ctx context.Context, tx Wide) error) error {
 	return w.db.InTx(ctx, func(ctx context.Context, tx Tx) error {
 		wide, _ := any(tx).(Wide) // the assertion fails only for a nil interface, which stays nil
