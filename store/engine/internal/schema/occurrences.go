@@ -23,12 +23,12 @@ type (
 		Queue int64
 		queuerules.Item
 		Phase Phase
-		At    int64  // orders the jobs of one kind and phase in the due index
-		Acts  []byte // [OccurrenceActs], in JSON
+		At    int64  // the sort key among the jobs of one kind and state, in the index that claims scan
+		Acts  []byte // rarely set fields of the job: an [OccurrenceActs] in JSON
 		Wake  Wake
 
-		// TraceAndMeta is the column trace, which holds both the trace and the metadata: see [telemetry.JoinMeta].
-		// [OccurrenceRow.ToItem] splits it again.
+		// TraceAndMeta is the column trace, which holds both the job's trace context and its metadata: see
+		// [telemetry.JoinMeta]. [OccurrenceRow.ToItem] separates the two again.
 		TraceAndMeta string
 	}
 
@@ -36,9 +36,9 @@ type (
 	// jobs.
 	Phase int64
 
-	// An IDRow leads from a job's id to its number, and has what a repeated record is compared with. Only erasure
-	// changes it, so it has a table of its own: as an index of the jobs, it would make each change of a job a third
-	// more expensive.
+	// An IDRow maps a job's id to the job's primary key: its queue and sequence number. It also has the payload's hash,
+	// which shows whether enqueuing the same id again is a duplicate or a conflict. These rows change only on erasure,
+	// so they have a table of their own: an index on the jobs table would make each job update a third more expensive.
 	IDRow struct {
 		Queue  int64
 		ID     [32]byte
@@ -46,12 +46,12 @@ type (
 		Sum    [32]byte // the hash of the payload's canonical form
 		Kind   string
 
-		IsGenerated bool // nobody can record the id again, so pruning deletes both rows of the job
+		IsGenerated bool // the id was generated and can't be enqueued again, so retention deletes it with the job
 	}
 )
 
-// The phases of an occurrence. "The states of a job" in ARCHITECTURE.md has their transitions, and what the column at
-// holds in each.
+// The stored states of a job. "The states of a job" in ARCHITECTURE.md has their transitions, and what the sort column
+// "at" holds in each.
 const (
 	Ready       Phase = 1
 	Delayed     Phase = 2
@@ -59,16 +59,17 @@ const (
 	Completed   Phase = 4
 	Quarantined Phase = 5
 	Cancelled   Phase = 6
-	Pruned      Phase = 10 // is added to completed and cancelled
+	Pruned      Phase = 10 // is added to Completed or Cancelled once the job's payload has been deleted
 )
 
 // KeepsFailures reports whether jobs in this phase store the errors of their recent attempts.
 //
-// Completed and cancelled jobs must not: an error can quote the payload, and pruning and erasure keep their column
-// acts.
+// Completed and cancelled jobs must not store them: an error can quote the payload, and the errors are in the column
+// "acts", which pruning and erasure keep.
 func (p Phase) KeepsFailures() bool { return p < Completed || p == Quarantined }
 
-// The tables and common queries of jobs. The due index is stored as occurrences_agenda.
+// The tables and common queries of jobs. The index that claims scan for due jobs, the "due index", is named
+// occurrences_agenda.
 var (
 	OccurrenceTable = table.New("occurrences", func(r *OccurrenceRow) []table.Column {
 		return []table.Column{
@@ -120,7 +121,7 @@ var (
 	OccurrenceAt    = table.NewQuery(OccurrenceTable, "queue_key number", "", table.Confirmed)
 )
 
-// NewIDRow returns the [IDRow] of a new job. The job must have its number.
+// NewIDRow returns the row that maps a new job's id to its primary key. The job's sequence number must already be set.
 func NewIDRow(queue int64, i *queuerules.Item) IDRow {
 	return IDRow{Queue: queue, ID: IDOf(i.ID), Number: i.Number, Sum: i.Sum, Kind: string(i.Kind), IsGenerated: i.HasGeneratedID}
 }
@@ -176,7 +177,8 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 	return r
 }
 
-// ToItem converts a row to the job that the rules work on. scope is that of the row's queue.
+// ToItem converts a stored row to the in-memory job that the state transitions in package occurrence/rules work on.
+// scope names the row's queue.
 func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 	i := r.Item
 	i.Scope = scope
@@ -229,8 +231,8 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 	return i
 }
 
-// CountedAttempts returns how many of the job's attempts count against the attempt limit. The row must have the columns
-// attempt and acts.
+// CountedAttempts returns how many of the job's attempts count against the attempt limit. The row must have been read
+// with the columns "attempt" and "acts".
 func (r *OccurrenceRow) CountedAttempts() int {
 	if len(r.Acts) == 0 {
 		return r.Attempt
@@ -246,16 +248,16 @@ func (r *OccurrenceRow) IsStopping() bool {
 	return r.Phase == Cancelled && !r.EndedAt.IsZero() && r.At > r.EndedAt.UnixMicro()
 }
 
-// BlockedOffset is added to the column at of a job that waits for its order key. It is far above every priority, so
-// claims don't reach such jobs.
+// BlockedOffset is added to the sort column "at" of a job that must wait for an earlier job with the same order key. It
+// is far above every priority, so such jobs sort last and claims don't reach them.
 const BlockedOffset = 1 << 40
 
-// IsBlocked reports whether a ready job was moved out of the way of claims, because an earlier job with its order key
-// is unfinished. It comes after all other ready jobs in the due index.
+// IsBlocked reports whether a ready job is kept from claims because an earlier job with the same order key is
+// unfinished. A blocked job sorts after all other ready jobs in the index that claims scan.
 func (r *OccurrenceRow) IsBlocked() bool { return r.Phase == Ready && r.At > BlockedOffset/2 }
 
-// SetReady makes a waiting job ready, and blocks it if isBlocked is set. The row must have the columns that
-// [OccurrenceRow.ReadyAt] needs.
+// SetReady makes a waiting job ready to be claimed. If isBlocked is set, the job is instead kept from claims, because
+// an earlier job has the same order key. The row must have the columns that [OccurrenceRow.ReadyAt] needs.
 func (r *OccurrenceRow) SetReady(eventStore string, isBlocked bool) {
 	r.Phase = Ready
 	r.At = r.ReadyAt()
@@ -272,85 +274,90 @@ func OccurrenceRowAt(queue int64, number uint64) OccurrenceRow {
 
 // IDOf converts a job's id from hexadecimal to the 32 bytes that are stored. The id must be valid.
 func IDOf(id string) (b [32]byte) {
-	_, _ = hex.Decode(b[:], []byte(id)) // it is one of ours
+	_, _ = hex.Decode(b[:], []byte(id)) // the caller guarantees a valid id
 	return b
 }
 
-// A DueIndexEntry is a job's position in the due index, with its counted attempts. A claim compares two of them to see
-// whether the job has changed since it read the index.
+// A DueIndexEntry is a job's position in the index that claims scan for due jobs, plus the attempts that count against
+// its limit. A claim compares two entries to see whether the job has changed since the claim read the index.
 type DueIndexEntry struct {
 	Phase   Phase
 	at      int64
 	attempt int
 }
 
-// Entry returns the row's entry in the due index.
+// Entry returns the job's position in the index that claims scan for due jobs, with its counted attempts.
 func (r *OccurrenceRow) Entry() DueIndexEntry {
 	return DueIndexEntry{r.Phase, r.At, r.CountedAttempts()}
 }
 
-// IsInSlot reports whether the job is ready and lies in the bucket of a limit key: see [Slot].
+// IsInSlot reports whether the job is ready and is sorted under its limit key: the value, such as a customer, that a
+// shared limit counts separately. See [Slot].
 func (e DueIndexEntry) IsInSlot() bool { return e.Phase == Ready && isSlot(e.at) }
 
-// QueueTrigger returns the key of the row that the job's kind has in its queue.
+// QueueTrigger returns the primary key of the row with the settings of the job's kind in the job's queue.
 func (r *OccurrenceRow) QueueTrigger() QueueTriggerKey { return QueueTriggerKey{r.Queue, r.Trigger} }
 
-// ItemOf returns a job with nothing but its kind, for a look-up.
+// ItemOf returns a job in which only the job kind is set, for use as a query's search key.
 func ItemOf(trigger string) queuerules.Item {
 	return queuerules.Item{Occurrence: occurrence.Occurrence{Trigger: trigger}}
 }
 
-// numberShift is how many low bits of a job's number follow its time in µs, so that 1,024 jobs fit into each µs.
+// numberShift is how far the Unix time in µs is shifted left to form a job's sequence number, so that 1,024 jobs fit
+// into each µs.
 const numberShift = 10
 
-// NumberAt returns the lowest number that a job recorded at t can get.
+// NumberAt returns the lowest sequence number that a job enqueued at t can get. These numbers derive from the clock.
 func NumberAt(t time.Time) uint64 {
 	return uint64(min(max(t.UnixMicro(), 0), math.MaxInt64>>numberShift)) << numberShift
 }
 
-// TimeOfNumber returns about when the job with a number was recorded.
+// TimeOfNumber returns about when a job was enqueued, from the time that its sequence number encodes.
 func TimeOfNumber(number uint64) time.Time {
 	return time.UnixMicro(int64(number >> numberShift)) //nolint:gosec // the shift makes it fit
 }
 
-// OccurrenceActs is the content of a job's column acts, in JSON: what operators have done with the job, and other
-// fields that few jobs have at a time. A new field needs no migration, unlike a column of its own.
+// OccurrenceActs is the content of a job's JSON column "acts": who has retried or cancelled the job, and other fields
+// that few jobs have at a time. A new field here needs no migration, unlike a column of its own.
 type OccurrenceActs struct {
 	Retried, Cancelled occurrence.Act `json:",omitzero"`
-	KeyErased          bool           `json:",omitzero"` // the job was erased while it held an order key
+	KeyErased          bool           `json:",omitzero"` // the job was erased while it ran, so its order key is unknown
 
-	// ClaimedAt is the time of the claim, in Unix µs. It is stored only while the job is leased, but an older release
-	// leaves it behind in a completed job.
+	// ClaimedAt is when a worker claimed the job, in Unix µs. It is stored only while the job is leased, but an older
+	// release leaves it behind in a completed job.
 	ClaimedAt       int64 `json:",omitzero"`
-	EarlierAttempts int   `json:",omitzero"` // see [occurrence.Occurrence]
+	EarlierAttempts int   `json:",omitzero"` // the job's attempts before an operator last retried it
 
-	HasPlaces bool `json:",omitzero"` // see [queuerules.Item]
+	HasPlaces bool `json:",omitzero"` // the running job holds a scarce slot of a shared concurrency limit
 	IsVoided  bool `json:",omitzero"`
 
-	Uncounted int       `json:",omitzero"` // see [occurrence.Occurrence].UncountedAttempts
-	HeldSince time.Time `json:",omitzero"` // an older release leaves it behind when the job ends
+	Uncounted int `json:",omitzero"` // how many attempts don't count against the attempt limit
+	// HeldSince is when the job was put on hold because the deployed code can't resume it. An older release leaves the
+	// value behind when the job ends.
+	HeldSince time.Time `json:",omitzero"`
 	WaitsFor  string    `json:",omitzero"`
 
-	// These are stored only in some phases: see [Phase.KeepsFailures].
+	// FailingSince and Failures describe the job's recent failed attempts. They are not stored for completed or
+	// cancelled jobs: see [Phase.KeepsFailures].
 	FailingSince time.Time      `json:",omitzero"`
 	Failures     failurelog.Log `json:",omitzero"`
 
-	FirstRecordedAt time.Time    `json:",omitzero"` // see [queuerules.Item]
-	Wait            jobwait.Wait `json:",omitzero"` // see [queuerules.Item].WaitReason
-	IsRequeued      bool         `json:",omitzero"` // see [queuerules.Item]
-	IsStopped       bool         `json:",omitzero"` // see [queuerules.Item]; only while the job is quarantined
+	FirstRecordedAt time.Time    `json:",omitzero"` // when the first of the jobs that this job replaces was enqueued
+	Wait            jobwait.Wait `json:",omitzero"` // what the job's last run has left it waiting for, such as a sleep
+	IsRequeued      bool         `json:",omitzero"` // the job waits because its handler has postponed it, or the like
+	IsStopped       bool         `json:",omitzero"` // a migration has quarantined the job, which can only be cancelled
 
-	// Children counts the stored children of a pruned flow, which can't be deleted before them. If neither it nor
-	// HasNoChildren is set, the count is unknown.
+	// Children counts the child workflows of a pruned workflow that are still stored. The parent's row can't be deleted
+	// before theirs. If neither Children nor HasNoChildren is set, the count is unknown.
 	Children      int  `json:",omitzero"`
 	HasNoChildren bool `json:",omitzero"`
 }
 
-// claimPrefix begins the JSON of an [OccurrenceActs] that has nothing but ClaimedAt. Each claim writes such a text and
-// each completion reads it, so both avoid reflection.
+// claimPrefix begins the JSON of an [OccurrenceActs] in which only ClaimedAt is set. Each claim writes such JSON and
+// each completion reads it, so both use this prefix instead of reflection.
 const claimPrefix = `{"ClaimedAt":`
 
-// encode returns the JSON for the column acts, or nil if all fields are zero.
+// encode returns a as JSON for the job's column "acts", or nil if all fields are zero.
 func (a OccurrenceActs) encode() []byte {
 	switch a {
 	case OccurrenceActs{}:
@@ -363,7 +370,8 @@ func (a OccurrenceActs) encode() []byte {
 	return failurelog.Marshal(a)
 }
 
-// DecodeActs decodes the job's column acts. An empty column gives the zero value.
+// DecodeActs decodes the job's JSON column "acts", which holds its rarely set fields. An empty column gives the zero
+// value.
 func (r *OccurrenceRow) DecodeActs() OccurrenceActs {
 	if len(r.Acts) == 0 {
 		return OccurrenceActs{}
@@ -372,17 +380,18 @@ func (r *OccurrenceRow) DecodeActs() OccurrenceActs {
 		return OccurrenceActs{ClaimedAt: claimedAt}
 	}
 	var known OccurrenceActs
-	_ = json.Unmarshal(r.Acts, &known) // it is as some release has written it
+	_ = json.Unmarshal(r.Acts, &known) // only this library writes the column, so the JSON is valid
 	return known
 }
 
-// HasSameActs reports whether the column acts means the same in both rows. The texts can differ, because older releases
-// also write empty fields.
+// HasSameActs reports whether the JSON column "acts" decodes to the same values in both job rows. The texts can differ,
+// because older releases also write empty fields.
 func (r *OccurrenceRow) HasSameActs(other *OccurrenceRow) bool {
 	return bytes.Equal(r.Acts, other.Acts) || bytes.Equal(r.DecodeActs().encode(), other.DecodeActs().encode())
 }
 
-// decodeClaim parses a column acts that has nothing but ClaimedAt. For any other JSON, isAlone is false.
+// decodeClaim is the fast path for parsing a job's JSON column "acts" if ClaimedAt is its only field. For any other
+// JSON, isAlone is false.
 func decodeClaim(text []byte) (claimedAt int64, isAlone bool) {
 	rest, hasPrefix := bytes.CutPrefix(text, []byte(claimPrefix))
 	digits, isClosed := bytes.CutSuffix(rest, []byte("}"))

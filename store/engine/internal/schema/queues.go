@@ -12,10 +12,10 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// The primary key of a job is its queue's key and a number, which follows the order of recording. The due index has all
-// that a claim needs: it is ordered by queue, kind, phase and at.
+// The primary key of a job is its queue's key and a sequence number, which follows the order of enqueuing. One index
+// has all that a claim needs to find due jobs: it is ordered by queue, job kind, state and the sort column "at".
 type (
-	// A QueueRow maps a scope to the key by which jobs and other rows refer to their queue.
+	// A QueueRow maps a queue's name, its Scope, to the integer key by which jobs and other rows refer to the queue.
 	QueueRow struct {
 		Key int64
 		countersign.Scope
@@ -26,19 +26,22 @@ type (
 		Queue   int64
 		Trigger string
 		occurrence.Settings
-		// Leases is an upper bound of the kind's running jobs. A claim counts them exactly when it nears the limit.
+		// Leases is an upper bound on the number of running jobs of this kind. A claim counts these jobs exactly when
+		// the bound nears the concurrency limit.
 		Leases int
 
-		RateAt  time.Time // when the rate limit's bucket is full again: see [queuerules.Bucket]
-		Defined string    // the [occurrence.Definition] that a claim has applied last, in JSON; see also [Overrides]
+		RateAt  time.Time // when the rate limit's token bucket is full again: see [queuerules.Bucket]
+		Defined string    // the job kind's options as a claim has last applied them, in JSON; see also [Overrides]
 
-		// Turn orders queues for round-robin. It says when a claim has last served this kind in this queue while others
-		// waited, in the unit of job numbers. It is only a hint.
+		// Turn is when a claim has last served this job kind in this queue while other queues waited, so that claims
+		// can serve queues round-robin. The time is encoded by [NumberAt]. It is only a hint.
 		Turn uint64
-		// KeyTurns is the encoded [KeyTurns], for round-robin among limit keys. It is only a hint too.
+		// KeyTurns encodes which limit keys (such as customers) claims have served last, so that they can serve these
+		// keys round-robin: see [KeyTurns]. It is only a hint.
 		KeyTurns []byte
 
-		// Configured says in JSON which settings are a tenant's own. Package jobqueue reads and writes it.
+		// Configured says in JSON which of this row's settings were configured for the tenant's queue itself. Package
+		// jobqueue reads and writes it.
 		Configured string
 	}
 )
@@ -84,7 +87,8 @@ type QueueTriggerKey struct {
 	Trigger string
 }
 
-// Compare orders keys as the table does. Transactions lock the rows in this order.
+// Compare orders two primary keys by queue and then by job kind, as their table does. Transactions lock the rows in
+// this order.
 func (k QueueTriggerKey) Compare(other QueueTriggerKey) int {
 	return cmp.Or(cmp.Compare(k.Queue, other.Queue), cmp.Compare(k.Trigger, other.Trigger))
 }
@@ -92,25 +96,26 @@ func (k QueueTriggerKey) Compare(other QueueTriggerKey) int {
 // Key returns the row's primary key.
 func (r QueueTriggerRow) Key() QueueTriggerKey { return QueueTriggerKey{r.Queue, r.Trigger} }
 
-// In returns the look-up for this kind's jobs in one phase.
+// In returns the search key that finds the jobs of this kind and queue in the stored state p.
 func (r QueueTriggerRow) In(p Phase) OccurrenceRow {
 	return OccurrenceRow{Queue: r.Queue, Item: ItemOf(r.Trigger), Phase: p}
 }
 
-// StoppingAt returns the look-up for this kind's cancelled jobs whose leases have not ended by now, and which may still
-// be running.
+// StoppingAt returns the search key that finds this kind's cancelled jobs whose leases have not ended by now, and which
+// may still be running.
 func (r QueueTriggerRow) StoppingAt(now time.Time) OccurrenceRow {
 	row := r.In(Cancelled)
 	row.At = now.UnixMicro()
 	return row
 }
 
-// IsUnlimited reports whether the kind has no concurrency limit, so that claims need not count its leases. They store
-// [occurrence.Unlimited] in Leases instead, which forces a count as soon as the kind has a limit again.
+// IsUnlimited reports whether the job kind has no concurrency limit, so that claims need not count its leases. Claims
+// then store [occurrence.Unlimited] in Leases, which forces a count as soon as the kind has a limit again.
 func (r QueueTriggerRow) IsUnlimited() bool { return r.LiveLeases == occurrence.Unlimited }
 
 // AreAttemptsUnlimited reports whether a job of this kind is retried without limit: see
-// [queuerules.AreAttemptsUnlimited]. It decodes the definition only for a job with an order key.
+// [queuerules.AreAttemptsUnlimited]. Only a job with an order key can be, so the kind's stored options are decoded only
+// for such a job.
 func (r QueueTriggerRow) AreAttemptsUnlimited(job queuerules.Item) bool {
 	return job.OrderKey != "" && queuerules.AreAttemptsUnlimited(job, r.AttemptLimit, r.Definition())
 }
@@ -120,12 +125,12 @@ func (r QueueTriggerRow) Bucket() queuerules.Bucket {
 	return queuerules.Bucket{Limit: r.RateLimit, FullAt: r.RateAt}
 }
 
-// FormerDefaultConcurrency is the concurrency limit of a kind whose definition was stored without one, by formats 1 to
-// 7.
+// FormerDefaultConcurrency is the concurrency limit of a job kind whose stored options have none. Storage formats 1 to
+// 7 wrote such options.
 const FormerDefaultConcurrency = 32
 
-// A storedDefinition is the JSON form of an [occurrence.Definition]. It always includes LiveLeases, so that a kind
-// without a limit differs from one with [FormerDefaultConcurrency].
+// A storedDefinition is the JSON form of a job kind's options, an [occurrence.Definition]. It always includes
+// LiveLeases, the concurrency limit, because a missing value means [FormerDefaultConcurrency] and not "no limit".
 type storedDefinition struct {
 	AttemptLimit int `json:",omitzero"`
 	LiveLeases   int
@@ -133,33 +138,34 @@ type storedDefinition struct {
 	GivesUp      bool                 `json:",omitzero"`
 }
 
-// Definition decodes the column defined: the kind's options as a claim has last applied them. If they were stored
-// without a concurrency, it fills in [FormerDefaultConcurrency].
+// Definition returns the job kind's options as a claim has last stored them in the column "defined". If they were
+// stored without a concurrency limit, it fills in [FormerDefaultConcurrency].
 func (r QueueTriggerRow) Definition() (d occurrence.Definition) {
 	if defined := r.ProgramDefined(); defined != "" {
 		d.LiveLeases = FormerDefaultConcurrency
-		_ = json.Unmarshal([]byte(defined), &d) // a damaged one is replaced by the next claim
+		_ = json.Unmarshal([]byte(defined), &d) // the next claim replaces damaged JSON
 	}
 	return d
 }
 
-// EncodeDefinition returns a kind's definition as the JSON for the column defined.
+// EncodeDefinition returns a job kind's options as the JSON that is stored in the column "defined".
 func EncodeDefinition(d occurrence.Definition) string {
 	text, _ := json.Marshal(storedDefinition(d)) // numbers can always be encoded
 	return string(text)
 }
 
-// Overrides says which limits of a job kind an operator has set. They hold until an operator changes them, whatever the
-// program says in definitions and in ConfigureTrigger. Otherwise a rolling deployment would undo them, because its
-// claims apply the old and the new options alternately.
+// Overrides says which limits of a job kind an operator has set. These limits hold until an operator changes them,
+// whatever the program sets in the kind's options or with ConfigureTrigger. Otherwise a rolling deployment would undo
+// them, because its claims apply the old and the new options alternately.
 //
 // The operator's values are in the usual columns, so claims obey them without knowing of overrides.
 type Overrides struct{ LiveLeases, RateLimit bool }
 
-// hiddenLimits are the program's values of the overridden limits. A field is nil if its limit is not overridden.
+// hiddenLimits keeps the program's own values of the limits that an operator has overridden. A field is nil if its
+// limit is not overridden.
 //
-// They are the last member of the JSON in the column defined. In a stored row without that member, the operator's
-// values stay until the program changes them.
+// These values are the last member of the JSON in the column "defined". In a stored row without that member, the
+// operator's values stay until the program changes them.
 type hiddenLimits struct {
 	LiveLeases *int                  `json:",omitzero"`
 	RateLimit  *occurrence.RateLimit `json:",omitzero"`
@@ -168,11 +174,12 @@ type hiddenLimits struct {
 const (
 	overrideKey = `"Override":`
 
-	// noDefinition stands for an empty column beside an override, because {} is the zero definition.
+	// noDefinition is the JSON to which an operator's override is added if the job kind has no stored options. {} can't
+	// serve, because it means that the options are stored and all zero.
 	noDefinition = `{"NoDefinition":true}`
 )
 
-// Overrides returns which limits an operator has set.
+// Overrides returns which of the job kind's limits an operator has overridden.
 func (r QueueTriggerRow) Overrides() Overrides {
 	hidden := r.hiddenLimits()
 	return Overrides{LiveLeases: hidden.LiveLeases != nil, RateLimit: hidden.RateLimit != nil}
@@ -180,13 +187,13 @@ func (r QueueTriggerRow) Overrides() Overrides {
 
 func (r QueueTriggerRow) hiddenLimits() (hidden hiddenLimits) {
 	if _, value, ok := strings.Cut(r.Defined, overrideKey); ok {
-		_ = json.Unmarshal([]byte(strings.TrimSuffix(value, "}")), &hidden) // verify reports a damaged one
+		_ = json.Unmarshal([]byte(strings.TrimSuffix(value, "}")), &hidden) // store verification reports bad JSON
 	}
 	return hidden
 }
 
-// ProgramDefined returns the column defined without the part that an operator's override has added. It cuts the text
-// instead of decoding it, because every claim calls it.
+// ProgramDefined returns the JSON of the job kind's options as the program has defined them, without the member that an
+// operator's override has added. It cuts the text instead of decoding it, because every claim calls it.
 func (r QueueTriggerRow) ProgramDefined() string {
 	members, _, isOverridden := strings.Cut(r.Defined, overrideKey)
 	if !isOverridden {
@@ -211,7 +218,8 @@ func (r QueueTriggerRow) WithoutOverrides() QueueTriggerRow {
 	return r
 }
 
-// WithOverrides returns the row with the operator's values for some limits. r must have no overrides.
+// WithOverrides returns the row with an operator's values in place of the limits that the parameter limits selects. It
+// saves the program's own values in Defined. r must have no overrides yet.
 func (r QueueTriggerRow) WithOverrides(limits Overrides, values occurrence.Settings) QueueTriggerRow {
 	var hidden hiddenLimits
 	if limits.LiveLeases {

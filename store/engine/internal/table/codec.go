@@ -17,11 +17,11 @@ import (
 
 // A codec converts the rows of one table between their Go struct and the driver's values. Every pointer that it gets
 // must point to the row type that it was made for. The generic types ensure that: only a Table[R] hands out the
-// Query[R], Read[R] and Write[R] that have its codec.
+// Query[R], Read[R] and Write[R] that use the table's codec.
 //
-// It keeps no pointer to a row, so rows stay on their callers' stacks.
+// A codec keeps no pointer to a row, so rows stay on their callers' stacks.
 type codec struct {
-	fields  []field // one for each column
+	fields  []field // the struct field that each column is bound to, in column order
 	rowSize uintptr
 
 	// last pools a *[]any with the value that each column had when it was last encoded. Rows often repeat a value, and
@@ -40,7 +40,7 @@ func newCodec(row any, columns []Column) *codec {
 	return c
 }
 
-// A rowSlice is a slice of rows without its type.
+// A rowSlice is a slice of row structs with the element type erased, so that non-generic code can process it.
 type rowSlice struct {
 	first unsafe.Pointer
 	n     int
@@ -53,8 +53,8 @@ func (c *codec) rowAt(rows rowSlice, i int) unsafe.Pointer {
 	return unsafe.Add(rows.first, uintptr(i)*c.rowSize)
 }
 
-// encode appends one driver row to to for each of the rows, with the values of the given columns. An optional column
-// whose field is zero stays nil.
+// encode converts row structs to driver values, and appends them to the parameter to. It takes only the given columns.
+// An optional column whose field is zero stays nil.
 func (c *codec) encode(to *driver.Rows, columns []int, rows rowSlice) {
 	if rows.n == 0 {
 		return
@@ -74,7 +74,8 @@ func (c *codec) encode(to *driver.Rows, columns []int, rows rowSlice) {
 	c.last.Put(pooled)
 }
 
-// decode fills rows with what a read has found, starting at the result with the index from. The rows must be zero.
+// decode fills the row structs in rows with the results of a read, starting at result number from. The structs must be
+// zero.
 func (c *codec) decode(read *driver.Read, from int, rows rowSlice) {
 	columns := read.Shown()
 	for n := range rows.n {
@@ -84,7 +85,7 @@ func (c *codec) decode(read *driver.Read, from int, rows rowSlice) {
 			if f := c.fields[column]; values[i] != nil {
 				f.set(row, values[i])
 			} else if f.kind == kindBytes && !f.optional {
-				f.set(row, []byte{}) // some databases return nil for no bytes
+				f.set(row, []byte{}) // some databases return nil for an empty byte string
 			}
 		}
 	}
@@ -93,12 +94,12 @@ func (c *codec) decode(read *driver.Read, from int, rows rowSlice) {
 // A field says where a column's value lies in a row struct, and which Go type it has. Its methods take a pointer to
 // such a row.
 type field struct {
-	offset   uintptr // from the start of the row; the whole field lies inside the row
-	kind     kind    // the Go type at that offset
+	offset   uintptr // in bytes from the start of the row struct; the whole field lies inside the struct
+	kind     kind    // the Go type of the struct field
 	optional bool
 }
 
-// A kind identifies the Go type of a field: one of those that [Value] allows.
+// A kind identifies the Go type of a struct field that is stored in a column. [Value] lists the allowed types.
 type kind uint8
 
 const (
@@ -129,8 +130,9 @@ var kinds = map[reflect.Type]kind{
 	reflect.TypeFor[[]eventlog.Tag](): kindTags,
 }
 
-// fieldOf returns the offset and type of the field that a column is bound to. row points to the sample row. It panics
-// if the field lies outside that row, or has a type that no column can hold.
+// fieldOf returns the offset and type of the struct field that a column is bound to. row points to the sample struct
+// that the table was declared with. It panics if the field lies outside that struct, or has a type that no column can
+// hold.
 func fieldOf(row reflect.Value, c Column) field {
 	bound := reflect.ValueOf(c.field)
 	kind, known := kinds[bound.Type().Elem()]
@@ -145,7 +147,7 @@ func fieldOf(row reflect.Value, c Column) field {
 	return field{offset: bound.Pointer() - row.Pointer(), kind: kind, optional: c.optional}
 }
 
-// columnType returns the type that the field is stored as.
+// columnType returns the database column type that the struct field is stored as.
 func (f field) columnType() driver.Type {
 	switch f.kind {
 	case kindString:
@@ -156,8 +158,8 @@ func (f field) columnType() driver.Type {
 	return driver.Integer
 }
 
-// value returns the field's value in the form that the driver stores. If that equals last, it returns last, which saves
-// an allocation.
+// value returns the field's value in the form that the driver stores. last is the value that was encoded before: if the
+// two are equal, it returns last, which saves an allocation.
 func (f field) value(row unsafe.Pointer, last any) any {
 	p := unsafe.Add(row, f.offset)
 	switch f.kind {
@@ -172,9 +174,9 @@ func (f field) value(row unsafe.Pointer, last any) any {
 		}
 		return *(*[]byte)(p)
 	case kindDigest:
-		return slices.Clone((*[32]byte)(p)[:]) // the row can change
+		return slices.Clone((*[32]byte)(p)[:]) // copy the hash, because the caller may change the row afterwards
 	case kindStrings:
-		b, _ := json.Marshal(*(*[]string)(p)) // texts can always be encoded
+		b, _ := json.Marshal(*(*[]string)(p)) // encoding strings can't fail
 		return b
 	case kindTags:
 		return encodeTags(*(*[]eventlog.Tag)(p))
@@ -210,7 +212,7 @@ func (f field) integer(row unsafe.Pointer) int64 {
 	panic("engine: the column holds no integer")
 }
 
-// set sets the field from a value that the driver has read.
+// set stores a value that the driver has read in this field of the row struct.
 func (f field) set(row unsafe.Pointer, value any) {
 	p := unsafe.Add(row, f.offset)
 	switch f.kind {
@@ -260,7 +262,7 @@ func (f field) isZero(row unsafe.Pointer) bool {
 // decodeStrings decodes a JSON list of strings. It returns the list instead of decoding into the row, because then all
 // rows would escape to the heap.
 func decodeStrings(b []byte) (texts []string) {
-	_ = json.Unmarshal(b, &texts) // as field.value has written it
+	_ = json.Unmarshal(b, &texts) // field.value has written this JSON, so it is valid
 	return texts
 }
 
@@ -276,7 +278,7 @@ func encodeTags(tags []eventlog.Tag) []byte {
 	return b
 }
 
-// decodeTags reverses [encodeTags].
+// decodeTags parses event tags from their stored form: names and values, all separated by NUL.
 func decodeTags(b []byte) []eventlog.Tag {
 	parts := strings.Split(string(b), "\x00")
 	tags := make([]eventlog.Tag, 0, len(parts)/2)

@@ -7,7 +7,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// A Read is a [driver.Read] with typed rows.
+// A Read is a query with its search keys and its results, like a [driver.Read], but with rows of the struct type R.
 type Read[R any] read
 
 // read is the part of [Read] that is not generic, so that it is compiled only once.
@@ -18,8 +18,8 @@ type read struct {
 	query *query
 }
 
-// Find returns a read that looks up the given rows, and sends nothing yet. Of each row it uses only the columns that
-// the query matches on.
+// Find prepares a read with one look-up for each of the given rows, and sends nothing yet. The rows are search keys:
+// only the columns that the query matches on are used.
 func Find[R any](q *Query[R], rows ...R) *Read[R] {
 	return (*Read[R])((*query)(q).find(rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)}))
 }
@@ -36,14 +36,14 @@ func Typed[R any](t *Table[R], found driver.Read) *Read[R] {
 	return &Read[R]{Read: found, query: (*query)(t.AllRows)}
 }
 
-// Add adds a look-up to the read. It uses only those columns of row that the query matches on.
+// Add adds one more search key to the read. It uses only those columns of row that the query matches on.
 func (r *Read[R]) Add(row R) { (*read)(r).add(rowSlice{unsafe.Pointer(&row), 1}) }
 
 //go:noinline
 func (r *read) add(lookUps rowSlice) { r.query.codec.encode(&r.LookUps, r.query.given, lookUps) }
 
-// Expect adds a row to a read's results without reading. It is for a read that states a condition, which the driver
-// checks later.
+// Expect adds a row to a read's results without querying the database. Use it to state a condition: the driver later
+// checks that the read really finds this row.
 func Expect[R any](r *Read[R], row R) {
 	r.Found.Width = len(r.Read.Shown())
 	r.query.codec.encode(&r.Found, r.Read.Shown(), oneRow(unsafe.Pointer(&row)))
@@ -78,18 +78,19 @@ func LookUp[R any](q *Query[R], row R) []any {
 	return values.Values
 }
 
-// AtMost returns the condition, for a purge, that a column is at most value. value must have the column's stored type.
+// AtMost returns the condition "column <= value", which restricts the rows that [Read.Purge] deletes. value must have
+// the column's stored type.
 func AtMost[R any](t *Table[R], column string, value any) driver.Bound {
 	return driver.Bound{Column: Positions(&t.Table, column)[0], Value: value}
 }
 
-// Purge returns a purge that deletes the rows which the read would find, if they are within the bounds. After the
-// purge, the read's results are the deleted rows.
+// Purge prepares a delete of the rows that the read would find and that meet the conditions in bounds. After the driver
+// has run the delete, the read's results are the deleted rows.
 func (r *Read[R]) Purge(bounds ...driver.Bound) driver.Purge {
 	return driver.Purge{Read: &r.Read, AtMost: bounds}
 }
 
-// A Write is a [driver.Write] with typed rows.
+// A Write is an insert, upsert, update or delete of rows, like a [driver.Write], but with rows of the struct type R.
 type Write[R any] write
 
 // write is the part of [Write] that is not generic, so that it is compiled only once.
@@ -98,10 +99,11 @@ type write struct {
 
 	driver.Write
 	codec *codec
-	given []int // the columns that each row supplies: see [driver.Change.Given]
+	given []int // the positions of the columns that each row supplies: see [driver.Change.Given]
 }
 
-// A writer holds a table's insert, put and delete, which are declared once so that drivers can cache their statements.
+// A writer describes a table's insert, upsert and delete. Each is declared once, so that drivers can cache its
+// statement.
 type writer struct {
 	codec                  *codec
 	inserts, puts, deletes driver.Change
@@ -116,8 +118,8 @@ func newWriter(t *driver.Table, codec *codec) writer {
 	}
 }
 
-// start begins a write with its first rows. It returns a value and not a pointer, so that the write can stay on the
-// caller's stack.
+// start builds a write that applies the change c to rows; more rows can be added later. It returns a value and not a
+// pointer, so that the write can stay on the caller's stack.
 //
 //go:noinline
 func (t *writer) start(c *driver.Change, rows rowSlice) write {
@@ -147,7 +149,7 @@ func Delete[R any](t *Table[R], rows ...R) *Write[R] {
 	return new(Write[R](t.writer.start(&t.writer.deletes, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)})))
 }
 
-// Setting declares a change for [Update] that sets the named columns. Spaces separate the names.
+// Setting declares which columns of t an [Update] sets. columns has their names, separated by spaces.
 func Setting(t *driver.Table, columns string) *driver.Change {
 	return &driver.Change{Kind: driver.Update, Table: t, Set: Positions(t, columns)}
 }
@@ -161,7 +163,7 @@ func (w *Write[R]) Add(row R) { (*write)(w).add(rowSlice{unsafe.Pointer(&row), 1
 //go:noinline
 func (w *write) add(rows rowSlice) { w.codec.encode(&w.Rows, w.given, rows) }
 
-// FirstKey returns the first column of a row, which must be an integer.
+// FirstKey returns the value of a row's first primary key column, which must be an integer column.
 func FirstKey[R any](t *Table[R], row *R) int64 {
 	return t.AllRows.codec.fields[0].integer(unsafe.Pointer(row))
 }

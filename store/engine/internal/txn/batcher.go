@@ -15,13 +15,14 @@ import (
 	"github.com/countersign/countersign/store/internal/group"
 )
 
-// A Batcher does group commit for one kind of request, such as the commits of owners. Requests that arrive during a
-// transaction share the next one, and so its round trips and its sync to disk. Each still gets its own verdict:
-// success, a refusal or an error.
+// A Batcher does group commit for one type of request, such as changes of jobs. Requests that arrive during a
+// transaction share the next one, and so its round trips and its sync to disk. Each request still gets its own result,
+// or "verdict": success, a refusal or an error.
 //
 // # Steps
 //
-//  1. A caller puts its request into a [group.Queue]. It waits until it has a verdict or becomes the leader.
+//  1. A caller puts its request into a [group.Queue]. It waits until it has a verdict or becomes the leader, the caller
+//     that runs the next transaction for all.
 //  2. The leader asks the driver for a transaction. If it gets none, only its own request fails, and the next caller
 //     leads.
 //  3. The leader takes the requests that wait by now: the batch. It takes them this late so that the wait for a
@@ -45,17 +46,17 @@ import (
 // # Invariants
 //
 //   - A caller gets its verdict only after the transaction has ended. That includes refusals and duplicates, which may
-//     rest on a neighbour's write.
+//     depend on the write of another request in the batch.
 //   - A request is run again only if its last transaction is known to have written nothing.
 //   - A request that is withdrawn before step 3 leaves no trace. After that it can't be withdrawn, so a caller that
-//     gives up gets an unknown outcome. So do the leader's neighbours if it panics.
+//     gives up gets an unknown outcome. So do the other callers in the batch if the leader panics.
 //   - A queue has one batch at a time. Batches of different queues or processes are kept apart only by the database's
 //     locks.
 //
 // # Rejected designs
 //
-// A queue for each lock would keep blocked requests apart without any splitting. But requests for different owners or
-// sequences would never share a transaction, so a load that is spread over many of them would gain nothing.
+// A queue for each lock would keep blocked requests apart without any splitting. But requests that lock different rows
+// would never share a transaction, so a load that is spread over many rows would gain nothing.
 //
 // Repeating each request of a failed batch by itself is simpler than halving. But one bad request among n would cost n
 // transactions while the queue waits, instead of about 2·log₂(n).
@@ -67,33 +68,39 @@ type Batcher[R Request] struct {
 	db      driver.Driver
 	execute ExecuteFunc[R]
 
-	// rows caches the rows that a batch on a server has read and written. They are added only after the commit.
+	// rows caches the rows that batches have read and written on a database server, to save later reads. Rows are added
+	// only after the commit.
 	rows *RowCache
-	// busyTimeout limits how long a request waits in a queue, and again how long it waits for a lock in the field
-	// blocked. The driver limits its own waits.
+	// busyTimeout limits how long a request waits for its batch to start. It separately limits the wait behind other
+	// requests that are blocked on the same row. The driver limits its own waits.
 	busyTimeout time.Duration
-	// isRemote says that transactions go to a server. It is false in a caller's transaction, whatever the database.
+	// isRemote says that transactions go to a database server. It is false if the batcher works inside a caller's open
+	// transaction, whatever the database.
 	isRemote bool
-	// isOptimistic allows a first attempt without reading. It has an effect only if isRemote is set.
+	// isOptimistic lets a batch first try a conditional write based on cached rows, without reading. It has an effect
+	// only if isRemote is set.
 	isOptimistic bool
 
-	// queue is nil exactly if db is a caller's open transaction. Then each request runs alone, and the fields below are
-	// unused.
+	// queue holds the requests that wait for the next batch. It is nil exactly if db is a caller's open transaction.
+	// Then each request runs alone, and the fields below are unused.
 	queue *group.Queue[R]
-	// urgent is a second queue for requests such as lease renewals, because the leader of the first can wait long for a
-	// connection. It is nil until the first such request comes, and is never replaced.
+	// urgent is a second queue for requests such as lease renewals, because a batch of the ordinary queue can wait long
+	// for a connection. It is nil until the first such request comes, and is never replaced.
 	urgent atomic.Pointer[group.Queue[R]]
-	// partitions has the queues of a partitioned database, which replace queue and urgent. Otherwise it is nil.
+	// partitions has separate request queues for each partition of a sharded database, which replace queue and urgent.
+	// It is nil for other databases.
 	partitions *partitionQueues[R]
-	// blocked has a lock for each [Request.LockName]. A caller whose request was handed back holds that lock during its
-	// own transaction. So all requests that are blocked on one row use only one connection.
+	// blocked has an in-process lock for each [Request.LockName]. A request that could not get a row lock in its batch
+	// runs alone, and holds the in-process lock meanwhile. So all requests that are blocked on one row use only one
+	// connection.
 	blocked turns.Turns
 }
 
-// An Executor is a [Batcher] without its type parameter. Give it only requests of the batcher's type.
+// An Executor runs requests with group commit: it is a [Batcher] without its type parameter. Give it only requests of
+// the batcher's type.
 //
-// Domains keep their batcher in a field of this type. Users' packages see the fields of a domain, and would compile the
-// batcher and the tables of its requests again: see package table.
+// The engine's feature packages, such as jobs, keep their batcher in a field of this type. With a generic field, every
+// user package that can reach the field would compile the batcher and its tables again: see package table.
 type Executor interface {
 	Execute(ctx context.Context, r Request) error
 	ExecuteAlone(ctx context.Context, r Request) error
@@ -104,38 +111,38 @@ type Executor interface {
 type Request interface {
 	group.Member
 
-	// Writes reports whether the request writes anything, as it was decided last.
+	// Writes reports whether the request changes any row, according to its latest run.
 	Writes() bool
-	// LockName names what the request locks, such as an owner or a sequence. Requests with the same name wait for the
-	// same lock.
+	// LockName names the row that the request locks, such as a job's. Requests with the same name wait for the same
+	// database lock.
 	LockName() string
-	// Partition names the partition of the request's rows. Requests with the same name can share a batch: see
-	// [Partitioner].
+	// Partition names the partition of a sharded database that holds the request's rows. Requests with the same name
+	// can share a batch: see [Partitioner].
 	Partition() string
 }
 
-// An Outcome is the result of deciding a request: whether it writes, and its refusal or error. Requests embed it to
-// implement a part of [Request].
+// An Outcome is the result of running one request in a batch: whether the request writes, and its refusal or error.
+// Requests embed it to implement a part of [Request].
 type Outcome struct {
 	HasWrites bool
 	Err       error
 }
 
-// Writes reports whether the decision writes anything.
+// Writes reports whether the request changes any row, according to its latest run.
 func (o *Outcome) Writes() bool { return o.HasWrites }
 
-// Verdict implements [group.Member].
+// Verdict returns the request's refusal or error, or nil if it has succeeded. It implements [group.Member].
 func (o *Outcome) Verdict() error { return o.Err }
 
-// Fail replaces the request's verdict with err.
+// Fail replaces the request's result with the error err.
 func (o *Outcome) Fail(err error) { o.Err = err }
 
-// An ExecuteFunc carries out a batch: it reads what the requests depend on, decides them in order, and writes their
-// changes. Each request keeps its own verdict, and the returned error is the database's. It can be called again for the
-// same requests, so it must set every verdict anew.
+// An ExecuteFunc carries out a batch of requests in one transaction: it reads what they depend on, decides them in
+// order, and writes their changes. Each request stores its own result, and only a database error is returned. The
+// function can be called again for the same requests, so it must set every result anew.
 type ExecuteFunc[R Request] func(ctx context.Context, tx driver.Tx, batch []R) error
 
-// NewBatcher returns a batcher whose requests always read before they write.
+// NewBatcher returns a batcher, which does group commit, whose transactions always read their rows before they write.
 func NewBatcher[R Request](h *Handle, execute ExecuteFunc[R]) *Batcher[R] {
 	b := &Batcher[R]{db: h.DB, rows: h.Rows, execute: execute}
 	if h.Joined {
@@ -153,23 +160,24 @@ func NewBatcher[R Request](h *Handle, execute ExecuteFunc[R]) *Batcher[R] {
 	return b
 }
 
-// NewOptimisticBatcher returns a batcher that first tries to write without reading, if the driver is a
-// [driver.Guesser].
+// NewOptimisticBatcher returns a batcher that first tries to skip the read: it writes on the condition that its cached
+// rows are unchanged. That needs a driver with conditional writes, a [driver.Guesser].
 func NewOptimisticBatcher[R Request](h *Handle, execute ExecuteFunc[R]) *Batcher[R] {
 	b := NewBatcher(h, execute)
 	b.isOptimistic = true
 	return b
 }
 
-// IsRemote reports whether transactions go to a server, which can run several at the same time.
+// IsRemote reports whether transactions go to a database server, which can run several at the same time.
 func (b *Batcher[R]) IsRemote() bool { return b.isRemote }
 
 // errRunAlone tells a caller to run its request in a transaction of its own, because another transaction holds a lock
-// that it needs. It never leaves [Batcher.Execute].
+// that the request needs. [Batcher.Execute] handles this error, and never returns it.
 var errRunAlone = errors.New("engine: the request must be carried out alone")
 
-// Execute runs a request in the next batch, and returns its verdict after the commit. If ctx ends first, a batch may
-// still use the request, so the caller must not read it after an error.
+// Execute runs a request in the next shared transaction, and returns the request's own error, or nil, after the commit.
+// If ctx ends first, that transaction may still use the request, so the caller must not read the request after an
+// error.
 func (b *Batcher[R]) Execute(ctx context.Context, request Request) error {
 	r := request.(R)
 	if err := b.db.Writable(ctx); err != nil {
@@ -206,7 +214,7 @@ func (b *Batcher[R]) executeBlocked(ctx context.Context, r R) error {
 	return b.ExecuteAlone(ctx, r)
 }
 
-// executeInBatch queues a request, and returns its verdict.
+// executeInBatch queues a request for the next shared transaction, waits for it, and returns the request's own error.
 func (b *Batcher[R]) executeInBatch(ctx context.Context, r R) error {
 	if b.partitions == nil {
 		return b.executeInQueue(ctx, b.queueFor(ctx), r)
@@ -216,14 +224,14 @@ func (b *Batcher[R]) executeInBatch(ctx context.Context, r R) error {
 	return b.executeInQueue(ctx, queue, r)
 }
 
-// executeInQueue adds a request to a queue and waits for its verdict. If the caller becomes the leader, it runs the
-// batch.
+// executeInQueue adds a request to a queue of waiting requests, and returns the request's own error after its
+// transaction. If this goroutine is chosen as the leader, it runs that transaction for all waiting requests.
 func (b *Batcher[R]) executeInQueue(ctx context.Context, queue *group.Queue[R], r R) error {
 	return queue.Do(ctx, r, b.busyTimeout, func(ctx context.Context, r R) { b.flush(ctx, queue, r) })
 }
 
-// queueFor returns the urgent queue if ctx asks for it, and otherwise the ordinary one. It is for databases without
-// partitions.
+// queueFor returns the queue in which a request waits for its batch: the urgent one if ctx is marked as urgent, as for
+// a lease renewal, and otherwise the ordinary one. It is for databases that are not sharded.
 func (b *Batcher[R]) queueFor(ctx context.Context) *group.Queue[R] {
 	if !runner.IsUrgent(ctx) {
 		return b.queue
@@ -236,16 +244,16 @@ func (b *Batcher[R]) queueFor(ctx context.Context) *group.Queue[R] {
 	return b.urgent.Load()
 }
 
-// flush runs one batch as the queue's leader: it begins a transaction, takes the waiting requests, commits, and wakes
-// their callers. own is the leader's request, which fails alone if no transaction can begin.
+// flush runs one group commit: it begins a transaction, takes the waiting requests from queue, commits, and wakes their
+// callers. own is the calling goroutine's request, which fails alone if no transaction can begin.
 func (b *Batcher[R]) flush(ctx context.Context, queue *group.Queue[R], own R) {
 	var batch []R
 	var takenAt time.Time
 	if b.isRemote {
-		ctx = context.WithoutCancel(ctx) // the leader can return early, and the batch goes on for the others
+		ctx = context.WithoutCancel(ctx) // one caller's cancellation must not abort the other callers' requests
 	}
 	err := b.transact(ctx, waitBriefly, func() []R {
-		if batch == nil { // a transaction that the driver repeats keeps its batch
+		if batch == nil { // if the driver retries the transaction, run the same requests again
 			takenAt = time.Now()
 			batch = queue.Take()
 		}
@@ -259,8 +267,8 @@ func (b *Batcher[R]) flush(ctx context.Context, queue *group.Queue[R], own R) {
 	queue.Complete(batch, time.Since(takenAt))
 }
 
-// finish makes a batch's verdicts final after its transaction has ended with err. If only some requests may be to blame
-// for a failure, it splits the batch and runs the parts again.
+// finish sets the final result of each request after the batch's transaction has ended with err. If only some requests
+// may be to blame for a failure, it splits the batch and runs the parts again.
 func (b *Batcher[R]) finish(ctx context.Context, batch []R, takenAt time.Time, err error) {
 	if err == nil {
 		return
@@ -294,13 +302,13 @@ func (b *Batcher[R]) retryParts(ctx context.Context, takenAt time.Time, parts [2
 	}
 }
 
-// needOneLock reports whether all requests have the same lock name.
+// needOneLock reports whether all requests in the batch lock the same row, so that splitting the batch can't help.
 func needOneLock[R Request](batch []R) bool {
 	return !slices.ContainsFunc(batch, func(r R) bool { return r.LockName() != batch[0].LockName() })
 }
 
-// splitByLock splits a batch that has at least two lock names. Requests with the same name are blocked together, so
-// they stay in one part, in their order. Neither part is empty.
+// splitByLock splits a batch whose requests lock at least two different rows. Requests that lock the same row are
+// blocked together, so they stay in one part, in their order. Neither part is empty.
 func splitByLock[R Request](batch []R) [2][]R {
 	sorted := slices.SortedStableFunc(slices.Values(batch), func(x, y R) int { return strings.Compare(x.LockName(), y.LockName()) })
 	isBoundary := func(i int) bool { return i > 0 && sorted[i-1].LockName() != sorted[i].LockName() }
@@ -308,28 +316,28 @@ func splitByLock[R Request](batch []R) [2][]R {
 	for cut > 0 && !isBoundary(cut) {
 		cut--
 	}
-	for !isBoundary(cut) { // the first name reaches past the middle
+	for !isBoundary(cut) { // the requests for the first lock reach past the middle, so cut after them
 		cut++
 	}
 	return [2][]R{sorted[:cut], sorted[cut:]}
 }
 
-// A lockWait says how long a transaction on a server waits for a lock.
+// A lockWait says how long a transaction on a database server waits for a row lock.
 type lockWait int
 
 const (
-	waitFully   lockWait = iota // as long as the driver allows
-	waitBriefly                 // only a moment, because a queue waits for the transaction: see [driver.Read]
+	waitFully   lockWait = iota // wait for a lock as long as the driver allows
+	waitBriefly                 // wait for a lock only a moment, because other requests are queued behind this one
 )
 
-// transact runs a batch in one transaction, and caches its rows after the commit. take returns the batch, and is called
-// each time that the driver runs the transaction's body.
+// transact runs a batch of requests in one transaction, and after the commit caches the rows that it has read and
+// written. take returns the batch, and is called each time that the driver runs the transaction's body.
 func (b *Batcher[R]) transact(ctx context.Context, wait lockWait, take func() []R) error {
 	var cached []CachedRow
 	err := b.db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
 		batch := take()
 		if len(batch) == 0 {
-			return nil // all requests were withdrawn
+			return nil // all callers have stopped waiting, and have withdrawn their requests
 		}
 		if !b.isRemote {
 			return b.execute(ctx, tx, batch)
@@ -357,8 +365,9 @@ func (b *Batcher[R]) transact(ctx context.Context, wait lockWait, take func() []
 	return err
 }
 
-// tryOptimistic decides a batch on cached rows, and writes it on the condition that they are unchanged. It returns
-// these rows as the batch leaves them. If done is false and err is nil, nothing was written, and the batch must read.
+// tryOptimistic runs a batch against cached rows instead of reading, and writes on the condition that the stored rows
+// still equal the cached ones. It returns these rows as the batch leaves them. If done is false and err is nil, nothing
+// was written, and the batch must run again with real reads.
 func (b *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, isLoose bool, batch []R) (_ []CachedRow, done bool, err error) {
 	optimistic := &optimisticTx{Tx: tx, known: b.rows, isLoose: isLoose}
 	tracked := &trackingTx{Tx: optimistic}
@@ -366,7 +375,7 @@ func (b *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, isLoo
 		return nil, false, nil
 	}
 	for _, r := range batch {
-		if !r.Writes() { // a refusal or a duplicate must rest on a real read
+		if !r.Writes() { // no write would verify the cached rows, so a refusal or a duplicate needs a real read
 			return nil, false, nil
 		}
 	}
@@ -378,7 +387,7 @@ func (b *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, isLoo
 	return nil, false, err
 }
 
-// failAll replaces the verdicts of a batch with the error of its transaction. If err is nil, it changes nothing.
+// failAll fails every request in a batch with the error of the batch's transaction. If err is nil, it changes nothing.
 func failAll[R Request](batch []R, err error) {
 	if err == nil {
 		return
@@ -388,9 +397,11 @@ func failAll[R Request](batch []R, err error) {
 		switch {
 		case !isUnknown:
 			r.Fail(err)
-		case r.Writes(), errors.Is(err, runner.ErrUnconfirmed): // a duplicate is as uncertain as its first commit
+		// A request that writes has an unknown outcome. So has a duplicate, if the commit that it repeats is not known
+		// to be durable.
+		case r.Writes(), errors.Is(err, runner.ErrUnconfirmed):
 			r.Fail(r.UnknownOutcome(unknown.Err))
-		default: // it writes nothing, but may rest on what a neighbour writes
+		default: // the request writes nothing, but its result may depend on another request's uncertain write
 			r.Fail(&store.UnavailableError{Reason: "the transaction that it was decided in may not have been committed", Err: unknown.Err})
 		}
 	}

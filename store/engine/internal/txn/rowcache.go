@@ -12,25 +12,26 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A CachedRow is a row for the [RowCache], with the query that finds it. Cached are the rows that requests start from:
-// owners, sequences, event stores, observers and queues.
+// A CachedRow is a row for the [RowCache], with the query that finds it. Only parent rows are cached, from which
+// requests find their other rows: those of queues, stateful entities (owners), event stores, event sequences and their
+// readers (observers).
 type CachedRow struct {
 	Query *driver.Query
 	Row   []any
 }
 
-// A RowCache holds rows as the process has seen them last. It saves round trips in two ways. The key in a cached row
-// lets a request read the rows that belong to it without looking the key up first. And an optimistic write is decided
-// on cached rows instead of a read.
+// A RowCache holds database rows as the process has last seen them. It saves round trips in two ways. A cached parent
+// row, such as a queue's, gives a request the key with which to read the child rows. And an optimistic write skips its
+// read: it uses cached rows, and succeeds only if they are still current.
 //
-// The cache authorises nothing: every transaction reads the rows again, or checks that they are unchanged.
+// No write relies on the cache alone: every transaction reads the rows again, or checks that they are unchanged.
 //
 // An optimistic write saves a round trip if its rows are current, and wastes one if they are not. Two rules keep it
 // worth trying when several processes share a row:
 //
 //   - A read outside a transaction refreshes the row, because a write often follows: see [Recalled.Refresh].
 //   - After an optimistic write has failed, writes read the row first. They become optimistic again when one of them
-//     finds that the cached row was current. So processes that race for a row seldom guess.
+//     finds that the cached row was current. So processes that race for a row seldom write optimistically.
 type RowCache struct {
 	parent *RowCache // the store's cache, if this one belongs to a user's transaction
 
@@ -38,23 +39,24 @@ type RowCache struct {
 	known map[cacheKey]cacheEntry
 }
 
-// A cacheEntry is a row, and how far optimistic writes can rely on it. The zero value stands for an unknown row.
+// A cacheEntry is a cached row, and whether the next write may use it instead of reading the database. The zero value
+// stands for a row that is not cached.
 type cacheEntry struct {
-	row   []any // never modified, only replaced
+	row   []any // the column values; the slice is never modified, only replaced
 	trust trust
 }
 
-// trust says whether the next write of a cached row may be optimistic.
+// trust says whether the next write of a cached row may be optimistic: based on the cached copy, without a read.
 type trust uint8
 
 const (
-	trusted     trust = iota // the next write can be optimistic
-	guessFailed              // an optimistic write has failed, and its batch has not read the row yet
-	doubted                  // writes read the row, until one finds that the cached row was current
+	trusted     trust = iota // the next write may use the cached row instead of reading it
+	guessFailed              // a write based on the cached row has failed, and its retry has not read the row yet
+	doubted                  // writes read the row first, until one finds that the cached copy was current
 )
 
-// Child returns a cache for a user's transaction. It also finds the rows of r, but adds its own rows to r only in
-// [RowCache.Publish].
+// Child returns a row cache for a user's transaction. Look-ups in the child fall back to r, but the child's own rows,
+// which may be uncommitted, reach r only through [RowCache.Publish].
 func (r *RowCache) Child() *RowCache { return &RowCache{parent: r} }
 
 // Publish copies the rows of one query from a transaction's cache to the store's. Call it after the transaction has
@@ -75,7 +77,7 @@ const maxCachedRows = 20_000
 
 // A cacheKey identifies a cached row by a unique index and the row's values in that index.
 type cacheKey struct {
-	along  any // the index, or the table if it is the primary key
+	along  any // the unique index, or the table if the row is found by its primary key
 	values string
 }
 
@@ -107,7 +109,8 @@ func rowKey(q *driver.Query, row []any) cacheKey {
 	return lookUpKey(q, values...)
 }
 
-// get returns the entry of a key, from this cache or else from its parent. The entry is zero if neither has the row.
+// get returns the cached row for a key, from this cache or else from its parent. The entry is zero if neither has the
+// row.
 func (r *RowCache) get(at cacheKey) cacheEntry {
 	r.mu.Lock()
 	entry := r.known[at]
@@ -118,7 +121,8 @@ func (r *RowCache) get(at cacheKey) cacheEntry {
 	return entry
 }
 
-// put stores a row without changing the entry's trust. It empties a full cache first. The caller holds r.mu.
+// put caches a row, without changing whether writes may use it instead of reading. It empties a full cache first. The
+// caller holds r.mu.
 func (r *RowCache) put(at cacheKey, row []any) {
 	if r.known == nil || len(r.known) > maxCachedRows {
 		r.known = map[cacheKey]cacheEntry{}
@@ -126,7 +130,7 @@ func (r *RowCache) put(at cacheKey, row []any) {
 	r.known[at] = cacheEntry{row: row, trust: r.known[at].trust}
 }
 
-// Keep adds rows to the cache. Pass the store's cache only rows that are committed.
+// Keep adds rows to the cache. If r is the store's cache and not a transaction's, pass only committed rows.
 func (r *RowCache) Keep(all ...CachedRow) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -135,8 +139,8 @@ func (r *RowCache) Keep(all ...CachedRow) {
 	}
 }
 
-// distrust makes the next writes of these rows read first. Call it when an optimistic write has failed, because another
-// process may be changing the same rows.
+// distrust makes the next writes of these rows read the database instead of using the cache. Call it when a write based
+// on the cached copies has failed, because another process may be changing the same rows.
 func (r *RowCache) distrust(same []cacheKey) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -148,15 +152,18 @@ func (r *RowCache) distrust(same []cacheKey) {
 	}
 }
 
-// updateTrust compares the cache with a row that a batch has just read. A doubted row is trusted again if the cached
-// copy was current. row has only the columns that a guess compares.
+// updateTrust compares a cached row with the one just read from the database. If writes had stopped relying on the
+// cached copy and it proves current, they may skip their read again. row has only the columns that such a conditional
+// write compares.
 func (r *RowCache) updateTrust(q *driver.Query, row []any) {
 	at := rowKey(q, row)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	entry := r.known[at]
 	switch {
-	case entry.trust == guessFailed: // also if the row is unchanged: a repeated id fails a guess, and more may follow
+	// The first read after a failed optimistic write never restores trust, even if the row is unchanged: a duplicate id
+	// also fails such a write, and more duplicates may follow.
+	case entry.trust == guessFailed:
 		entry.trust = doubted
 	case entry.trust == doubted && reflect.DeepEqual(entry.row[:len(row)], row):
 		entry.trust = trusted
@@ -179,7 +186,7 @@ func Recall[R any](r *RowCache, q *table.Query[R], lookUp R) Recalled {
 	return Recalled{cache: r, at: at, row: r.get(at).row}
 }
 
-// Key returns the primary key of the recalled row, and false if the cache had no row.
+// Key returns the primary key of the row that was found in the cache, and false if the cache had no row.
 func (c Recalled) Key() (key int64, ok bool) {
 	if c.row == nil {
 		return 0, false
@@ -187,7 +194,7 @@ func (c Recalled) Key() (key int64, ok bool) {
 	return c.row[0].(int64), true
 }
 
-// Refresh caches the row that a read has found after the call of [Recall], and returns it as the recalled row.
+// Refresh caches a row that was read from the database after the cache look-up c, and returns c with that row.
 //
 // The read held no lock. So if another goroutine has replaced the cached row meanwhile, that row stays: it can come
 // from a later commit.
@@ -208,8 +215,8 @@ func RecallKey[R any](r *RowCache, q *table.Query[R], lookUp R) (key int64, ok b
 	return Recall(r, q, lookUp).Key()
 }
 
-// RecallOwner returns an owner's cached row, or the zero row. Don't use its queue entry, which relays change without
-// updating the cache.
+// RecallOwner returns the cached row of an owner (a stateful entity, such as an order), or the zero row. Don't use the
+// row's columns that schedule outbox delivery, because outbox relays change them without updating the cache.
 func RecallOwner(r *RowCache, id string) (schema.OwnerRow, Recalled) {
 	cached := Recall(r, schema.LockOwner, schema.OwnerRow{ID: id})
 	if cached.row == nil {
@@ -219,12 +226,12 @@ func RecallOwner(r *RowCache, id string) (schema.OwnerRow, Recalled) {
 	return table.Typed(schema.OwnerTable, driver.Read{Query: &schema.LockOwner.Query, Found: found}).Row(0), cached
 }
 
-// RememberLaterOwners caches each owner of a read whose position is ahead of the cached one. The read must have found
-// whole rows, and need not have locked them.
+// RememberLaterOwners caches each row of an owner (a stateful entity, such as an order) that a read has found, if the
+// row is newer than the cached one by its Position. The read must have found whole rows, and need not have locked them.
 func RememberLaterOwners(r *RowCache, read *table.Read[schema.OwnerRow]) {
 	for i, owner := range read.Rows() {
 		if known, cached := RecallOwner(r, owner.ID); known.Position < owner.Position {
-			cached.Refresh(slices.Clone(read.Found.Row(i))) // a clone, so that the other rows can be freed
+			cached.Refresh(slices.Clone(read.Found.Row(i))) // clone the row, so that the read's other rows can be freed
 		}
 	}
 }
@@ -249,14 +256,14 @@ func isCached(q *driver.Query) bool { return slices.Contains(cachedQueries, q) }
 // and applies the transaction's writes to these copies.
 type trackingTx struct {
 	driver.Tx
-	brief  bool // reads wait only briefly for a lock: see [driver.Read]
+	brief  bool // reads wait only a moment for a row lock, because other requests wait for this transaction
 	cached []CachedRow
-	byKey  map[primaryKey]int // positions in cached
+	byKey  map[primaryKey]int // the index in cached of each collected row
 
-	// guessedFrom is the cache whose trust each read updates. It is nil unless an optimistic batcher reads instead of
-	// guessing.
+	// guessedFrom is the cache that each read is compared with, to decide whether later writes may skip their read
+	// again. It is nil unless the batcher is one that tries such optimistic writes.
 	guessedFrom *RowCache
-	isLoose     bool // see [comparedColumns]
+	isLoose     bool // optimistic writes ignore the columns that outbox relays change: see [comparedColumns]
 }
 
 // A primaryKey identifies a row of a table whose key has one column.
@@ -265,7 +272,7 @@ type primaryKey struct {
 	key   any
 }
 
-// add collects a row, and replaces an earlier copy of it.
+// add collects a row to be cached after the commit, and replaces an earlier copy of that row.
 func (t *trackingTx) add(q *driver.Query, row []any) {
 	key := primaryKey{q.Table, row[0]}
 	if i, ok := t.byKey[key]; ok {
@@ -306,12 +313,13 @@ func (t *trackingTx) Write(ctx context.Context, writes ...driver.Write) error {
 	return t.Tx.Write(ctx, writes...)
 }
 
-// written applies a write to the collected rows. An update of a row that was not collected is ignored.
+// written applies a write to the row copies that will be cached after the commit. An update of a row without such a
+// copy is ignored.
 func (t *trackingTx) written(q *driver.Query, w driver.Write) {
 	for i := range w.Len() {
 		given := w.Row(i)
 		if w.Kind != driver.Update {
-			t.add(q, given) // a cached row is never deleted by its key
+			t.add(q, given) // an insert or an upsert: rows of the cached tables are never deleted by key
 			continue
 		}
 		if at, ok := t.byKey[primaryKey{w.Table, given[0]}]; ok {

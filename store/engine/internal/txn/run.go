@@ -12,8 +12,8 @@ import (
 	"github.com/countersign/countersign/store/internal/contended"
 )
 
-// Run runs body in a transaction outside any batch. If the commit's outcome is unknown, it returns the error that
-// unknown makes from the cause.
+// Run runs body in a transaction that no other request shares. If it is not known whether the commit has succeeded, Run
+// passes the cause to the function unknown, and returns that function's error.
 func Run(ctx context.Context, db driver.Driver, body func(ctx context.Context, tx driver.Tx) error, unknown func(err error) error) error {
 	if err := db.Writable(ctx); err != nil {
 		return err
@@ -25,9 +25,9 @@ func Run(ctx context.Context, db driver.Driver, body func(ctx context.Context, t
 	return err
 }
 
-// RunContended is [Run] for a body that locks what other processes need, such as a job kind. If the server can, it ends
-// the transaction when this process is silent for a second. Each repetition gets twice the time, in case the process is
-// only slow.
+// RunContended is [Run] for a body that locks rows which other processes need, such as a job kind's. If the database
+// server supports it, the server aborts the transaction when this process sends nothing for a second. Each retry gets
+// twice the time, up to a minute, in case the process is only slow.
 func RunContended(ctx context.Context, db driver.Driver, body func(ctx context.Context, tx driver.Tx) error, unknown func(err error) error) error {
 	idleLimit := time.Second
 	return Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
@@ -39,8 +39,8 @@ func RunContended(ctx context.Context, db driver.Driver, body func(ctx context.C
 	}, unknown)
 }
 
-// CheckCall returns the error with which a store's method must fail before it begins: err from the request's own
-// validation, or that of a closed store or a nil context.
+// CheckCall returns the error with which a store's method must fail before it does any work: err, which comes from
+// validating the request, or else the error for a closed store or a nil context.
 func CheckCall(ctx context.Context, closed bool, err error) error {
 	switch {
 	case err != nil:
@@ -63,8 +63,8 @@ func CheckIDs(ids []string) error {
 	return nil
 }
 
-// DefinitionAttempts is how many times a request is validated and sent before it fails because its event types or job
-// kinds keep changing.
+// DefinitionAttempts is how many times a request is validated and sent before it fails because the schemas of its event
+// types or job kinds keep changing.
 const DefinitionAttempts = 10
 
 // A watchedDriver wraps a driver to explain one failure: a later release has migrated the tables while this process
@@ -75,8 +75,8 @@ type watchedDriver struct {
 	newer func(context.Context) error
 }
 
-// WatchSchema wraps db so that an error about unusable tables is replaced by the error of newer, which checks for a
-// newer schema. If newer is nil, it returns db.
+// WatchSchema wraps db so that an error about unusable tables says if a later release has migrated them. newer checks
+// the database for such a migration, and returns the error to report instead. If newer is nil, WatchSchema returns db.
 func WatchSchema(db driver.Driver, newer func(context.Context) error) driver.Driver {
 	if newer == nil {
 		return db
@@ -90,7 +90,7 @@ func (d watchedDriver) explain(ctx context.Context, err error) error {
 	if _, unusable := errors.AsType[*store.UnusableError](err); !unusable {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Second) // all connections can be in use
+	ctx, cancel := context.WithTimeout(ctx, time.Second) // limit the schema check: all connections can be in use
 	defer cancel()
 	if newer := d.newer(ctx); newer != nil {
 		return newer
@@ -98,18 +98,18 @@ func (d watchedDriver) explain(ctx context.Context, err error) error {
 	return err
 }
 
-// Read implements [driver.Reader].
+// Read implements [driver.Reader]. If it fails because a later release has migrated the tables, its error says so.
 func (d watchedDriver) Read(ctx context.Context, reads ...*driver.Read) error {
 	return d.explain(ctx, d.Driver.Read(ctx, reads...))
 }
 
-// Transact implements [driver.Driver].
+// Transact implements [driver.Driver]. If it fails because a later release has migrated the tables, its error says so.
 func (d watchedDriver) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
 	return d.explain(ctx, d.Driver.Transact(ctx, body))
 }
 
-// UnaskedRow returns the error for a row that a read has found although no look-up asked for its name. That happens if
-// the database compares texts with a collation.
+// UnaskedRow returns the error for a query that has returned a row whose name it did not ask for. That happens if the
+// database compares texts with a collation instead of byte by byte.
 func UnaskedRow(read *driver.Read, name string) error {
 	return &store.UnusableError{Reason: fmt.Sprintf(
 		"the driver has found %.80q in table %s when it was asked for another name: names must be compared byte by byte, without a collation",

@@ -14,26 +14,27 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// Signals wakes the goroutines of this process that wait for a notice. A notice is a text that names what has changed,
-// such as the jobs of an event store. The zero value is ready to use, and it is safe for concurrent use.
+// Signals wakes the goroutines of this process that wait for a notification, or "notice". A notice is a string that
+// names what has changed, such as the jobs in a set of queues. The zero value is ready to use, and it is safe for
+// concurrent use.
 //
 // A poller waits in three steps, which [UntilFound] repeats: it listens, polls the database, and pauses until it is
-// woken or its time is up. A writer of this process wakes it with [Signals.Wake]. The notices of other processes arrive
-// through [Shared.Heard]. They can get lost, so a notice only shortens a pause.
+// woken or its time is up. A writer in this process wakes the poller with [Signals.Wake]. The notices of other
+// processes arrive through [Shared.Heard]. They can get lost, so a notice only shortens a pause.
 type Signals struct {
 	mu      sync.Mutex
 	waiting map[string]*signal
-	wakes   map[string]uint64 // counts the wakes of each notice that was passed to CountWakes
+	wakes   map[string]uint64 // how often each notification has fired; only those passed to CountWakes are counted
 }
 
-// A signal is shared by all goroutines that wait for the same notice.
+// A signal is the wake-up channel that all goroutines share which wait for the same notification.
 type signal struct {
-	woken     chan struct{} // closed by Wake
+	woken     chan struct{} // closed when the notification fires
 	listeners int
 }
 
-// Listen returns a channel that is closed at the next wake of a notice. Call it before you poll, so that no wake is
-// missed, and call leave when you stop waiting.
+// Listen returns a channel that is closed the next time that the named notification fires. Call it before you poll the
+// database, so that no notification is missed, and call leave when you stop waiting.
 func (s *Signals) Listen(notice string) (woken <-chan struct{}, leave func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -56,8 +57,8 @@ func (s *Signals) Listen(notice string) (woken <-chan struct{}, leave func()) {
 	}
 }
 
-// CountWakes returns a number that grows with each wake of a notice, also while nobody listens. The notice takes memory
-// for ever, so it must be one of a fixed set.
+// CountWakes returns a counter that grows each time that the named notification fires, also while nobody listens. The
+// counter is never freed, so notice must be one of a fixed set of names.
 func (s *Signals) CountWakes(notice string) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -66,7 +67,7 @@ func (s *Signals) CountWakes(notice string) uint64 {
 	return count
 }
 
-// Wake wakes all goroutines that listen for a notice.
+// Wake wakes all goroutines of this process that listen for the named notification.
 func (s *Signals) Wake(notice string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -79,7 +80,7 @@ func (s *Signals) Wake(notice string) {
 	}
 }
 
-// WakeAll wakes all listeners, whichever notice they wait for.
+// WakeAll wakes all listening goroutines of this process, whichever notification they wait for.
 func (s *Signals) WakeAll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -92,13 +93,13 @@ func (s *Signals) WakeAll() {
 	}
 }
 
-// Notices is a set of notices, safe for concurrent use.
+// Notices is a set of notification names, safe for concurrent use.
 type Notices struct {
 	mu  sync.Mutex
 	set map[string]bool
 }
 
-// Add adds a notice to the set.
+// Add adds a notification's name to the set.
 func (n *Notices) Add(notice string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -108,7 +109,7 @@ func (n *Notices) Add(notice string) {
 	n.set[notice] = true
 }
 
-// Take returns the set, and empties it.
+// Take returns all notification names in the set, and empties the set.
 func (n *Notices) Take() map[string]bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -117,15 +118,16 @@ func (n *Notices) Take() map[string]bool {
 	return set
 }
 
-// IdlePause is how long an idle worker waits between two polls if no notice wakes it. Together with its polls of the
-// schedules, it then queries the database at most once a second.
+// IdlePause is how long an idle worker waits between two polls for jobs if no notification wakes it. Even with its
+// polls for due schedules, the worker then queries the database at most once a second.
 const IdlePause = 1100 * time.Millisecond
 
 // nothingNew is the text of the error for a wait whose context ends before anything was found.
 const nothingNew = "store: nothing new has come while the call was waiting"
 
-// UntilFound calls poll until it finds something or fails, or until wait has passed. Between two calls it pauses until
-// the notice comes. poll also returns the time until more work is due, which limits that pause.
+// UntilFound calls poll until poll finds something or fails, or until wait has passed. Between two calls it sleeps
+// until the notification named by notice arrives, or the poll interval ends. poll also returns the time until more work
+// is due, which limits that sleep.
 func UntilFound[T any](ctx context.Context, db driver.Driver, s *Shared, notice string, wait time.Duration, poll func() ([]T, time.Duration, error)) ([]T, error) {
 	deadline := time.Now().Add(wait)
 	polls := runner.Wait{Pending: nothingNew}
@@ -150,9 +152,10 @@ func UntilFound[T any](ctx context.Context, db driver.Driver, s *Shared, notice 
 	}
 }
 
-// InTurn calls poll while it holds this process's lock for a name. Otherwise many workers or relays would poll for the
-// same work, and run into each other's row locks. It returns nothing if the lock stays taken for all of wait. A caller
-// that can't wait, or is in a user's transaction, polls without the lock.
+// InTurn calls poll while it holds the in-process lock with the given name. Otherwise many workers or outbox relays
+// would poll for the same work, and run into each other's row locks. It returns nothing if the lock stays taken for all
+// of wait. If wait is not positive, or joined says that the caller is in a user's transaction, it polls without the
+// lock.
 func InTurn[T any](ctx context.Context, s *Shared, name string, wait time.Duration, joined bool, poll func() ([]T, time.Duration, error)) ([]T, time.Duration, error) {
 	if wait > 0 && !joined {
 		unlock, err := s.Claims.Lock(ctx, name, wait)
@@ -166,15 +169,15 @@ func InTurn[T any](ctx context.Context, s *Shared, name string, wait time.Durati
 	return poll()
 }
 
-// Watch makes the driver listen for the notices of other processes. It returns how long an idle worker may wait before
-// it polls again.
+// Watch makes the driver listen for the notifications of other processes. It returns how long an idle worker may wait
+// before it polls again.
 func (s *Shared) Watch(ctx context.Context, db driver.Driver) (time.Duration, error) {
 	every, err := db.Watch(ctx, s.Heard)
 	return max(every, IdlePause), err
 }
 
-// Pause waits until woken is closed or the next poll is due, and at most for maxPause. It returns an error if ctx ends,
-// or if the driver can't be watched.
+// Pause sleeps between two polls of the database: until woken is closed or the poll interval ends, and at most for
+// maxPause. It returns an error if ctx ends, or if the driver refuses to listen for notifications.
 func (s *Shared) Pause(ctx context.Context, db driver.Driver, woken <-chan struct{}, maxPause time.Duration) error {
 	pause, err := s.Watch(ctx, db)
 	if err != nil {
@@ -190,10 +193,10 @@ func (s *Shared) Pause(ctx context.Context, db driver.Driver, woken <-chan struc
 	return runner.StillPending(ctx, nothingNew, store.CheckContext(ctx))
 }
 
-// Heard wakes the listeners of a notice that has come from another process. An empty notice wakes all listeners, and a
-// [WorkNotice] may be delayed by its cooldown.
+// Heard wakes the goroutines that listen for a notification which has come from another process. An empty name wakes
+// all listeners. Notifications of new work are throttled, so their wake-up may come later: see [WorkNotice].
 func (s *Shared) Heard(notice string) {
-	if notice == "" { // the driver may have missed notices
+	if notice == "" { // the driver may have missed notifications, so every listener must poll
 		s.Signals.WakeAll()
 		return
 	}
@@ -204,28 +207,33 @@ func (s *Shared) Heard(notice string) {
 	s.Signals.Wake(notice)
 }
 
-// WorkNotice is the prefix of notices that wake the workers of all processes, although only one of them can get the
-// work.
+// WorkNotice is the name prefix of the notifications that announce new work. They wake the workers of all processes,
+// although only one worker can get the work.
 //
-// To save useless polls, such notices from other processes have a cooldown: the first wakes its listeners at once, and
-// later ones only when the cooldown ends. Its length is random, so the processes of a fleet poll one after another, and
-// one of them polls soon. Notices from within the process are never delayed.
+// To save useless polls, such notifications from other processes are throttled: the first wakes its listeners at once
+// and starts a cooldown, and later ones wake them only when the cooldown ends. The cooldown's length is random, so the
+// processes of a fleet poll one after another, and one of them polls soon. Notifications from within the process are
+// never delayed.
 const WorkNotice = "queue\x1f"
 
-// minCooldown and maxCooldown bound the random length of a [WorkNotice]'s cooldown.
+// minCooldown and maxCooldown bound the random time for which further notifications of new work are delayed, after one
+// from another process has woken the workers.
 const minCooldown, maxCooldown = 50 * time.Millisecond, 150 * time.Millisecond
 
-// cooldowns holds the running cooldown of each [WorkNotice]. It is safe for concurrent use, and the zero value has
-// none.
+// cooldowns throttles how often other processes' notifications of new work wake this process's workers. For each
+// notification name, it holds the running period in which further wake-ups are delayed. It is safe for concurrent use,
+// and the zero value is ready to use.
 type cooldowns struct {
 	mu       sync.Mutex
 	byNotice map[string]*cooldown
 }
 
-// A cooldown is one period in which a notice is held back. hasHeard says that the notice has come during it.
+// A cooldown is one period in which a repeated notification of new work wakes no worker. hasHeard says that the
+// notification has arrived during the period, so the workers must be woken at its end.
 type cooldown struct{ hasHeard bool }
 
-// hear wakes the listeners of a notice and starts a cooldown. If one is running already, the wake waits for its end.
+// hear wakes the listeners of a notification, and starts a cooldown: a short period that delays further wake-ups. If a
+// cooldown is running already, the listeners are woken when it ends.
 func (all *cooldowns) hear(signals *Signals, notice string) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -243,8 +251,8 @@ func (all *cooldowns) hear(signals *Signals, notice string) {
 	})
 }
 
-// end ends the running cooldown of a notice, and reports whether it has held a wake back. If c is not nil, it ends only
-// that cooldown.
+// end ends the period in which a notification's wake-ups are delayed, and reports whether the notification has arrived
+// meanwhile. If c is not nil, it does nothing unless c is still the running period.
 func (all *cooldowns) end(notice string, c *cooldown) (hasHeard bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -256,8 +264,8 @@ func (all *cooldowns) end(notice string, c *cooldown) (hasHeard bool) {
 	return current.hasHeard
 }
 
-// FoundWork ends the cooldown of a [WorkNotice]. Call it when a poll has found work, so that a worker without rivals
-// starts each job at once.
+// FoundWork stops throttling a notification of new work, and delivers a wake-up that was being delayed. Call it when a
+// poll has found work, so that a worker without competitors starts each job at once.
 func (s *Shared) FoundWork(notice string) {
 	if s.cooldowns.end(notice, nil) {
 		s.Signals.Wake(notice)
