@@ -18,20 +18,20 @@ import (
 
 // # Getting a connection
 //
-// The pool may be the user's, and may be small, so no request waits for it longer than [Options.BusyTimeout]. A request
-// gets its connection in one of three ways:
+// The pool may be the user's, and may be small, so no call to the store waits for a connection longer than
+// [Options.BusyTimeout]. A call, or request, gets its connection in one of three ways:
 //
 //   - A short request takes any connection of the pool: see [Store.acquire].
 //   - A long transaction, which runs a user's code or waits for a lock, first takes a slot of the
 //     [connections.Limiter]. That keeps one connection free for short requests: see [Store.acquireLong].
-//   - An urgent request, such as a lease renewal, takes a connection of the reserve pool if the main pool is exhausted:
-//     see [Store.acquireOrReserve].
+//   - An urgent request, such as a lease renewal, takes a connection of the library's small reserve pool if the main
+//     pool is exhausted: see [Store.acquireOrReserve].
 //
-// Each way also avoids a server that is no longer the primary, or that does not answer. failover.go has the rest of
-// that.
+// Each way also avoids a server that is no longer the primary, or that does not answer. The rest of the failover
+// handling is in failover.go.
 
-// acquire takes a connection for a short request, and waits at most [Options.BusyTimeout] for it. Give it back with
-// [Store.release].
+// acquire takes a pooled connection for a short read or transaction, and waits at most [Options.BusyTimeout] for one.
+// Give the connection back with [Store.release].
 func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	wait, cancel := context.WithTimeout(ctx, s.options.BusyTimeout)
 	defer cancel()
@@ -46,9 +46,9 @@ func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	return conn, nil
 }
 
-// acquirePrimary takes a connection from source. If its server has become read-only, it resets the pools and tries once
-// more, to reach the new primary. Reads need the primary too: a worker that polls a former primary never finds the new
-// jobs.
+// acquirePrimary takes a connection from source. If that connection's server has become read-only, as after a failover,
+// acquirePrimary resets the pools and tries once more, to reach the new primary. Reads need the primary too: a worker
+// that polls a former primary never finds the new jobs.
 func (s *Store) acquirePrimary(ctx context.Context, source func(context.Context) (*pgxpool.Conn, error)) (*pgxpool.Conn, error) {
 	conn, err := source(ctx)
 	switch {
@@ -64,8 +64,8 @@ func (s *Store) acquirePrimary(ctx context.Context, source func(context.Context)
 }
 
 // acquireAnswering takes a connection from the store's pool. If that times out because a server does not answer, it
-// makes later calls avoid that server: it resets the pools, or uses the detour pool while the store's pool is still
-// trying to connect.
+// makes later calls avoid that server: it resets the pools, or switches to a temporary second pool (the detour) while
+// the store's pool is still trying to connect.
 func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
 	f := &s.shared.failover
 	if f.isDetouring.Load() {
@@ -84,7 +84,8 @@ func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
 		return conn, err
 	}
 	stat := s.pool.Stat()
-	if stat.IdleConns() > 0 { // a ping has hung, and so would those of the other idle connections
+	// Idle connections remain, so the pool's ping of one has hung. Pings of the others would hang too.
+	if stat.IdleConns() > 0 {
 		s.leaveServer()
 	}
 	if f.canDetour && stat.ConstructingConns() > 0 {
@@ -93,8 +94,8 @@ func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
 	return nil, err
 }
 
-// acquireOrReserve takes a connection from pool. If all are in use, an urgent request gets one from the reserve pool
-// instead, so that busy handlers can't keep leases from being renewed.
+// acquireOrReserve takes a connection from pool. If all are in use, an urgent call such as a lease renewal gets one
+// from the library's separate reserve pool instead, so that busy handlers can't keep leases from being renewed.
 func (s *Store) acquireOrReserve(ctx context.Context, pool *pgxpool.Pool) (*pgxpool.Conn, error) {
 	if !runner.IsUrgent(ctx) {
 		hadTime := ctx.Err() == nil
@@ -110,7 +111,7 @@ func (s *Store) acquireOrReserve(ctx context.Context, pool *pgxpool.Pool) (*pgxp
 	}
 	conn, err = s.acquireReserve(ctx)
 	if err != nil {
-		return pool.Acquire(ctx) // the server may allow no more connections
+		return pool.Acquire(ctx) // the reserve pool has failed, perhaps at the server's connection limit
 	}
 	return conn, nil
 }
@@ -134,8 +135,8 @@ func checkEncoding(conn *pgx.Conn) error {
 	return nil
 }
 
-// acquireError turns a failed wait for a connection into the store's error: closed, context ended, busy, or the
-// driver's cause.
+// acquireError converts the error of a failed wait for a connection into the store's error. The result says that the
+// store is closed, that ctx has ended or that the wait has timed out, or else it wraps pgx's error.
 func (s *Store) acquireError(ctx context.Context, err error, started time.Time) error {
 	switch {
 	case s.calls.Closed():
@@ -148,8 +149,8 @@ func (s *Store) acquireError(ctx context.Context, err error, started time.Time) 
 	return wrap(explainParameter(err, s.pool.Config().ConnString()), time.Since(started))
 }
 
-// release returns a connection to its pool. If it came from the reserve pool, the store may then take another from
-// there.
+// release returns a connection to its pool. A store may hold only one connection of the reserve pool, which serves
+// urgent calls, so releasing that connection also lets the store take the next one.
 func (s *Store) release(conn *pgxpool.Conn) {
 	conn.Release()
 	if s.reserveSlot.conn.CompareAndSwap(conn, nil) {
@@ -157,11 +158,13 @@ func (s *Store) release(conn *pgxpool.Conn) {
 	}
 }
 
-// overflowPause is how long the limiter's overflow connection stays unused after it could not be opened.
+// overflowPause is how long the overflow connection, an extra one outside the pool for one long transaction, stays
+// unused after an attempt to open it has failed.
 const overflowPause = time.Second
 
-// acquireLong takes a limiter slot and then a connection, for a transaction that runs a user's code or waits for a
-// lock. It waits at most [Options.BusyTimeout] for both. Call release when the transaction has ended.
+// acquireLong takes a connection for a long transaction, one that runs a user's code or waits for a lock. It first
+// takes a slot of the limiter, which keeps such transactions from using up the pool. It waits at most
+// [Options.BusyTimeout] for both. Call release when the transaction has ended.
 func (s *Store) acquireLong(ctx context.Context, lane group.Lane) (_ *pgxpool.Conn, release func(), _ error) {
 	wait, cancel := context.WithTimeout(ctx, s.options.BusyTimeout)
 	defer cancel()
@@ -181,7 +184,8 @@ func (s *Store) acquireLong(ctx context.Context, lane group.Lane) (_ *pgxpool.Co
 			source = s.shared.overflow.Acquire
 		}
 		conn, err := s.acquirePrimary(wait, source)
-		if err != nil && isOverflow && ctx.Err() == nil { // the server may allow no more connections
+		// The server may be at its connection limit, so give up the extra connection and wait for one of the pool.
+		if err != nil && isOverflow && ctx.Err() == nil {
 			taken.ReleaseAfter(overflowPause)
 			continue
 		}
@@ -200,8 +204,8 @@ func (s *Store) acquireLong(ctx context.Context, lane group.Lane) (_ *pgxpool.Co
 	}
 }
 
-// reserveAfter is how often an urgent request that waits for a connection checks whether the pool is exhausted. If it
-// is, the request uses the reserve pool.
+// reserveAfter is how often an urgent call, such as a lease renewal, checks whether the pool is exhausted while it
+// waits for a connection. If the pool is exhausted, the call uses the library's separate reserve pool.
 const reserveAfter = 10 * time.Millisecond
 
 // acquireUnlessExhausted waits for a connection, but gives up and reports exhausted once all connections of the pool
@@ -221,14 +225,15 @@ func acquireUnlessExhausted(ctx context.Context, pool *pgxpool.Pool) (_ *pgxpool
 	return conn, err != nil && wait.Err() != nil && ctx.Err() == nil, err
 }
 
-// A reserveSlot limits a store to one connection of the reserve pool at a time. So a store whose tables are locked
-// can't take the whole reserve from the other stores that share it.
+// A reserveSlot limits a store to one connection at a time from the reserve pool, which several stores share for urgent
+// calls such as lease renewals. So a store whose tables are locked can't take the whole reserve from the others.
 type reserveSlot struct {
-	taken chan struct{}                // has capacity 1, and is full while the slot is in use
-	conn  atomic.Pointer[pgxpool.Conn] // the reserve's connection that the store holds, or nil
+	taken chan struct{}                // has capacity 1, and is full while the store holds or awaits a connection
+	conn  atomic.Pointer[pgxpool.Conn] // the connection that the store holds from the reserve pool, or nil
 }
 
-// acquireReserve waits for the store's [reserveSlot], and then takes a connection from the reserve pool.
+// acquireReserve takes a connection from the reserve pool, which serves urgent calls such as lease renewals. It first
+// waits until the store holds no other connection of that pool.
 func (s *Store) acquireReserve(ctx context.Context) (*pgxpool.Conn, error) {
 	select {
 	case s.reserveSlot.taken <- struct{}{}:

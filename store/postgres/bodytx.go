@@ -21,35 +21,37 @@ import (
 
 // # The pgx.Tx that a handler gets
 //
-// The body of [Store.InTx] runs its own statements through a [bodyTx]. Before each one, the bodyTx sends what the
-// library has held back, so that the server sees everything in the order of the calls.
+// The callback of [Store.InTx], called the body, runs its own statements through a [bodyTx]. Before each one, the
+// bodyTx sends the statements that the library has buffered, so that the server sees everything in the order of the
+// calls.
 //
-// It also keeps the body from ending the transaction. How much that takes depends on what the body does:
+// The bodyTx also keeps the body from ending the transaction. How much that takes depends on what the body does:
 //
 //  1. A plain statement has parameters and no semicolon, so it can't end the transaction. It needs nothing more: see
 //     [isPlain].
-//  2. Any other text is refused if it has COMMIT, ROLLBACK or the like. In case that check misses something, the
-//     [guard] is set first, which makes the server refuse a commit.
+//  2. Any other SQL text is refused if it has COMMIT, ROLLBACK or the like. In case that check misses something, the
+//     [guard] is set first: a cursor that makes the server refuse a commit.
 //  3. With the connection, a savepoint or large objects, the body can send statements that this package never sees.
-//     From then on no writes are held back, and the [fuse] cuts the connection if the body goes on after the
-//     transaction has ended.
+//     From then on the library buffers no writes, and the [fuse] closes the connection if the body sends anything after
+//     the transaction has ended.
 
-// A bodyTx is the [pgx.Tx] that the body of [Store.InTx] gets. InTx sends BEGIN and COMMIT itself, so the embedded Tx
-// is only a handle, for which pgx has sent no BEGIN. Methods that pgx adds to the interface are inherited from it.
+// A bodyTx is the [pgx.Tx] that the callback of [Store.InTx] gets for its own statements. InTx sends BEGIN and COMMIT
+// itself, so the embedded Tx is only a handle, for which pgx has sent no BEGIN. Methods that pgx adds to the interface
+// are inherited from that handle.
 type bodyTx struct {
-	pgx.Tx          // is never ended, so that all bodies on the connection can reuse it
+	pgx.Tx          // never committed or rolled back, so that every InTx on the connection can reuse it
 	ended  pgx.Tx   // fails each call with pgx.ErrTxClosed; for calls that must not reach the server
-	tx     *Tx      // the library's side of this run
-	nested []pgx.Tx // the handle that [bodyTx.nest] has made, if any
+	tx     *Tx      // the Tx through which the library works in the same transaction
+	nested []pgx.Tx // the pgx handle for savepoints and large objects, once the callback has needed one
 
-	endings *handlertx.Endings // nil unless the body handles an HTTP request
+	endings *handlertx.Endings // records calls of Commit and Rollback; nil unless InTx serves an HTTP request
 }
 
 // noTransactionOptions make pgx return a Tx without beginning a transaction on the server.
 var noTransactionOptions = pgx.TxOptions{BeginQuery: "SELECT 1", CommitQuery: "SELECT 1"}
 
-// newBodyTx returns the [bodyTx] for one run on conn. It keeps its two pgx handles with the connection, so only the
-// first run there pays the round trips that create them.
+// newBodyTx returns the [pgx.Tx] for the callback of one InTx attempt on conn. It caches two pgx handles with the
+// connection, one open and one closed, so only the first attempt on conn pays the round trips that create them.
 func newBodyTx(ctx context.Context, conn *pgx.Conn, t *Tx) (*bodyTx, error) {
 	const key = "countersign"
 	endings := handlertx.CallerOf(ctx).Endings
@@ -114,8 +116,8 @@ func (b *bodyTx) Prepare(ctx context.Context, name, sql string) (*pgconn.Stateme
 	return b.guardedFor(ctx, sql, nil).Prepare(ctx, name, sql)
 }
 
-// flushed sends the pending statements, and returns the handle for the body's next statement. If the body has returned
-// or the run is broken, it returns a handle that fails every call.
+// flushed sends the library's buffered statements, and returns the pgx handle for the user's next statement. If InTx's
+// callback has returned or the transaction has failed, it returns a handle that fails every call.
 func (b *bodyTx) flushed(ctx context.Context) pgx.Tx {
 	t := b.tx
 	t.mu.Lock()
@@ -127,7 +129,7 @@ func (b *bodyTx) flushed(ctx context.Context) pgx.Tx {
 		if err := t.body.explain(s.run(ctx)); err != nil {
 			_ = t.abort(ctx, err, time.Now())
 			if conn := b.Tx.Conn(); conn.PgConn().TxStatus() == 'I' {
-				// Whoever goes on through Conn would write outside of any transaction.
+				// No transaction is open, so a user who kept the connection would write in autocommit mode.
 				_ = conn.Close(ctx)
 			}
 			return b.ended
@@ -136,7 +138,8 @@ func (b *bodyTx) flushed(ctx context.Context) pgx.Tx {
 	return b.Tx
 }
 
-// guarded sets the guard against commits if it is missing, and then does what [bodyTx.flushed] does. Use it before any
+// guarded sends the library's buffered statements, and returns the pgx handle for the user's next statement. It first
+// adds the guard, the statement that protects against a COMMIT by the user, if that is not set yet. Use it before any
 // call that could end the transaction.
 func (b *bodyTx) guarded(ctx context.Context) pgx.Tx {
 	b.tx.mu.Lock()
@@ -145,8 +148,8 @@ func (b *bodyTx) guarded(ctx context.Context) pgx.Tx {
 	return b.flushed(ctx)
 }
 
-// guardedFor returns the handle on which to run sql, with the guard set. If sql would begin or end a transaction, it
-// returns a handle that fails every call.
+// guardedFor returns the pgx handle on which to run the user's sql, after protecting the transaction against a COMMIT
+// by the user. If sql would begin or end a transaction, it returns a handle that fails every call.
 func (b *bodyTx) guardedFor(ctx context.Context, sql string, args []any) pgx.Tx {
 	if isForbidden(sql, args) {
 		return b.ended
@@ -156,21 +159,22 @@ func (b *bodyTx) guardedFor(ctx context.Context, sql string, args []any) pgx.Tx 
 
 var errOnlyInTxEnds = fmt.Errorf("postgres: InTx ends the transaction when its body returns: %w", store.ErrTxDone)
 
-// Commit does nothing and returns an error, because only InTx commits. It records the call for package idempotency.
+// Commit does nothing and returns an error, because only InTx commits. It records the call for the HTTP middleware of
+// package idempotency.
 func (b *bodyTx) Commit(context.Context) error {
 	b.endings.NoteCommit()
 	return errOnlyInTxEnds
 }
 
-// Rollback does nothing and returns an error: to roll back, return an error from the body. An HTTP handler responds
-// with an error status instead, so Rollback records the call for package idempotency.
+// Rollback does nothing and returns an error: to roll back, return an error from InTx's callback. An HTTP handler
+// responds with an error status instead, so Rollback records the call for the middleware of package idempotency.
 func (b *bodyTx) Rollback(context.Context) error {
 	b.endings.NoteRollback()
 	return errOnlyInTxEnds
 }
 
-// refuse returns the error for SQL text that would begin or end a transaction. It records COMMIT and ROLLBACK as calls
-// of the methods with those names.
+// refuse returns the error for a user's SQL text that would begin or end a transaction. It treats the statements COMMIT
+// and ROLLBACK like calls of b.Commit and b.Rollback, which record them for the HTTP middleware.
 func (b *bodyTx) refuse(ctx context.Context, sql string) error {
 	word, rest := nextToken(sql)
 	if !isControl(word, rest) {
@@ -185,7 +189,8 @@ func (b *bodyTx) refuse(ctx context.Context, sql string) error {
 	return errOnlyInTxEnds
 }
 
-// Conn returns the transaction's connection. From then on, the library holds no writes back.
+// Conn returns the transaction's connection. The library can't see what is sent on it, so from then on it sends its own
+// writes to the server at once, instead of buffering them until the next statement or the commit.
 func (b *bodyTx) Conn() *pgx.Conn { return b.unbuffered(context.Background()).Conn() }
 
 func (b *bodyTx) Begin(ctx context.Context) (pgx.Tx, error) {
@@ -198,7 +203,7 @@ func (b *bodyTx) Begin(ctx context.Context) (pgx.Tx, error) {
 
 func (b *bodyTx) LargeObjects() pgx.LargeObjects {
 	tx, err := b.nest(context.Background())
-	if err != nil { // this method can't return an error, so break the run
+	if err != nil { // LargeObjects can't return an error, so keep the transaction from committing
 		b.tx.mu.Lock()
 		defer b.tx.mu.Unlock()
 		_ = b.tx.abort(context.Background(), err, time.Now())
@@ -208,13 +213,13 @@ func (b *bodyTx) LargeObjects() pgx.LargeObjects {
 }
 
 // nest returns the pgx handle for savepoints and large objects, and creates it at the first call. Those objects keep
-// their handle, so it must be one that [bodyTx.end] can close when the run is over.
+// their handle, so it must be one that [bodyTx.end] can close when the transaction is over.
 func (b *bodyTx) nest(ctx context.Context) (pgx.Tx, error) {
 	tx := b.unbuffered(ctx)
 	if tx == b.ended {
 		return tx, nil
 	}
-	if len(b.nested) > 0 { // one handle must number all savepoints
+	if len(b.nested) > 0 { // pgx numbers savepoints per handle, so a second handle would repeat their names
 		return b.nested[0], nil
 	}
 	tx, err := tx.Conn().BeginTx(ctx, noTransactionOptions)
@@ -224,9 +229,10 @@ func (b *bodyTx) nest(ctx context.Context) (pgx.Tx, error) {
 	return tx, err
 }
 
-// unbuffered prepares the run for statements that this package does not see, and returns the handle for them. It sets
-// the guard and arms the fuse. From then on, requests send their writes at once, so that these stay in order with such
-// statements, and a rollback to a savepoint undoes them too.
+// unbuffered prepares the transaction for user statements that bypass this package, and returns the pgx handle for
+// them. It protects against a COMMIT by the user, and starts watching the connection for the transaction's end. From
+// then on, the library sends its writes at once, so that they stay in order with the user's statements, and a rollback
+// to a savepoint undoes them too.
 func (b *bodyTx) unbuffered(ctx context.Context) pgx.Tx {
 	tx := b.guarded(ctx)
 	t := b.tx
@@ -239,7 +245,7 @@ func (b *bodyTx) unbuffered(ctx context.Context) pgx.Tx {
 	return tx
 }
 
-// end closes the handle for savepoints and large objects, so that the body can't use them after its transaction is
+// end closes the pgx handle for savepoints and large objects, so that the user can't use those after the transaction is
 // over.
 func (b *bodyTx) end() {
 	if len(b.nested) == 0 {
@@ -248,13 +254,13 @@ func (b *bodyTx) end() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	for _, tx := range b.nested {
-		_ = tx.Commit(ctx) // it is closed in any case
+		_ = tx.Commit(ctx) // pgx closes the handle even if this fails
 	}
 }
 
-// plainRows wraps the rows of a plain statement, for which no guard was set: see [isPlain]. The body needs the guard
-// only if it takes the connection from the rows. Nothing can be sent while they are open, so the guard is then set when
-// they are closed.
+// plainRows wraps the rows of a user's single parameterised statement. Such a statement can't commit, so it runs
+// without the guard, InTx's protection against a COMMIT by the user. The guard is needed only if the user takes the
+// connection from the rows. Nothing can be sent while the rows are open, so the guard is then set when they are closed.
 type plainRows struct {
 	pgx.Rows
 	body *bodyTx
@@ -263,7 +269,8 @@ type plainRows struct {
 	hasGivenConn bool
 }
 
-// Conn implements [pgx.Rows]. It makes sure that the guard is set before the body can send anything on the connection.
+// Conn implements [pgx.Rows]. It makes sure that the transaction is protected against a COMMIT by the user before the
+// user can send anything on the connection.
 func (r *plainRows) Conn() *pgx.Conn {
 	r.hasGivenConn = true
 	if r.isClosed {
@@ -272,8 +279,9 @@ func (r *plainRows) Conn() *pgx.Conn {
 	return r.Rows.Conn()
 }
 
-// Close implements [pgx.Rows]. It sets the guard if the body has taken the connection. pgx also closes rows at their
-// end and after an error, so the other methods call Close then.
+// Close implements [pgx.Rows]. If the user has taken the connection from the rows, Close protects the transaction
+// against a COMMIT sent on it. pgx also closes rows at their end and after an error, so the other methods call Close
+// then.
 func (r *plainRows) Close() {
 	r.Rows.Close()
 	r.isClosed = true
@@ -312,8 +320,8 @@ func (r *plainRows) closeIfFailed() {
 	}
 }
 
-// hideFrom returns the destinations for a scan, with a [pgx.RowScanner] wrapped so that it gets r. pgx would pass its
-// own rows, which give out the connection without the guard.
+// hideFrom returns the destinations for a scan, with a [pgx.RowScanner] wrapped so that it scans from r. pgx would pass
+// the scanner its own rows, which give out the connection with no protection against a COMMIT by the user.
 func (r *plainRows) hideFrom(dest []any) []any {
 	if len(dest) != 1 {
 		return dest
@@ -324,7 +332,8 @@ func (r *plainRows) hideFrom(dest []any) []any {
 	return dest
 }
 
-// A plainScanner wraps a user's [pgx.RowScanner], and passes it [plainRows] in place of pgx's own rows.
+// A plainScanner wraps a user's [pgx.RowScanner], and passes it [plainRows] in place of pgx's own rows, so that the
+// library notices if the scanner takes the connection.
 type plainScanner struct {
 	scanner pgx.RowScanner
 	rows    *plainRows
@@ -332,15 +341,15 @@ type plainScanner struct {
 
 // ScanRow implements [pgx.RowScanner].
 func (s plainScanner) ScanRow(rows pgx.Rows) error {
-	s.rows.Rows = rows // QueryRow's rows are first seen here
+	s.rows.Rows = rows // for QueryRow, this is the first place where pgx shows the rows
 	return s.scanner.ScanRow(s.rows)
 }
 
-// A plainRow wraps the result of QueryRow for a plain statement. It sets the guard if a [pgx.RowScanner] takes the
-// connection.
+// A plainRow wraps the result of QueryRow for a user's single parameterised statement. If a [pgx.RowScanner] takes the
+// connection during Scan, plainRow protects the transaction against a COMMIT sent on that connection.
 type plainRow struct {
 	row  pgx.Row
-	rows plainRows // has rows only if a [pgx.RowScanner] has seen them
+	rows plainRows // its Rows are nil until pgx has passed them to a [pgx.RowScanner]
 }
 
 // Scan implements [pgx.Row].
@@ -352,29 +361,29 @@ func (r *plainRow) Scan(dest ...any) error {
 	return err
 }
 
-// A guard is a pair of statements that detects a body which has ended InTx's transaction. set runs before the body
-// could do that, and release just before COMMIT. release fails if the transaction has ended in between, even if another
-// has begun.
+// A guard is a pair of statements that detects whether InTx's callback has ended the transaction itself. set runs
+// before the callback could do that, and release just before COMMIT. release fails if the transaction has ended in
+// between, even if another has begun.
 type guard struct {
 	set, release string
-	code         string // the SQLSTATE of that failure
+	code         string // the SQLSTATE with which release fails if the transaction has ended
 }
 
-// commitRefusal is the name of a setting that does not exist. The cursor guard reads it, so it appears in the error of
-// a body's COMMIT.
+// commitRefusal is the name of a setting that does not exist. The cursor with which InTx blocks a user's COMMIT reads
+// that setting, so this text appears in the error of such a COMMIT.
 const commitRefusal = "countersign: only InTx may commit this transaction"
 
 var (
-	// cursorGuard also turns a body's COMMIT into a rollback, however it is sent. The server runs the query
-	// of an open WITH HOLD cursor before it commits, and this one fails.
+	// cursorGuard detects a COMMIT by InTx's callback, however it is sent, and turns it into a rollback. The server
+	// runs the query of an open WITH HOLD cursor before it commits, and this cursor's query fails.
 	cursorGuard = guard{
 		set:     "DECLARE countersign_guard NO SCROLL CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('" + commitRefusal + "')",
 		release: "CLOSE countersign_guard",
 		code:    "34000",
 	}
 
-	// settingGuard detects a body's COMMIT, but can't prevent it. It takes no snapshot, so it is used for a body that
-	// begins with SET TRANSACTION, which the server refuses after the first snapshot.
+	// settingGuard detects a COMMIT by InTx's callback, but can't prevent it. It takes no snapshot, so it is used for a
+	// callback that begins with SET TRANSACTION, which the server refuses after the first snapshot.
 	settingGuard = guard{
 		set:     "SET LOCAL countersign.guard = 1",
 		release: "SELECT pg_catalog.current_setting('countersign.guard')::integer",
@@ -382,19 +391,20 @@ var (
 	}
 )
 
-// guardedAfterNeed is how many runs begin with the guard after one body has needed it. Other runs leave it out, because
-// the server plans its cursor each time, which makes it the most expensive statement of a small transaction. A body
-// that only makes requests and runs plain statements never needs it. Setting it later can take a round trip.
+// guardedAfterNeed is how many InTx attempts declare the guard, the cursor that blocks a user's COMMIT, together with
+// BEGIN after one callback has needed it. Declaring it later can take a round trip. Other attempts leave the cursor
+// out, because the server plans it each time, which makes it the most expensive statement of a small transaction. A
+// callback that only calls the library and runs single parameterised statements never needs it.
 const guardedAfterNeed = 1000
 
-// expectsGuardNeed reports whether a new run should begin with the guard, because a recent body has needed it. It
-// counts the run against [guardedAfterNeed].
+// expectsGuardNeed reports whether a new InTx attempt should begin with the cursor that blocks a user's COMMIT, because
+// a recent callback has needed it. Each true result uses up one of the [guardedAfterNeed] attempts that do so.
 func (s *Store) expectsGuardNeed() bool {
 	return s.guardsLeft.Load() > 0 && s.guardsLeft.Add(-1) >= 0
 }
 
-// needGuard queues the guard if this run has none yet, and makes the store's next runs begin with it. The caller holds
-// t.mu.
+// needGuard queues the guard, the statement that protects against a COMMIT by the user, if this transaction has none
+// yet. It also makes the store's next InTx attempts begin with the guard. The caller holds t.mu.
 func (t *Tx) needGuard() {
 	t.store.guardsLeft.Store(guardedAfterNeed)
 	buffer, ok := t.s.(*bufferedSession)
@@ -402,13 +412,15 @@ func (t *Tx) needGuard() {
 		return
 	}
 	t.body.lacksGuard = false
-	// A failed transaction needs no guard: it can't commit, and the guard's release still fails in a later one.
+	// A failed transaction can't commit, so it needs no protection. If the user begins another transaction, the guard's
+	// release statement still fails there, before InTx's COMMIT.
 	if buffer.conn.PgConn().TxStatus() != 'E' {
 		buffer.pending = append(buffer.pending, &pgsql.Statement{Text: t.body.guard.set})
 	}
 }
 
-// explain returns [errEndedByBody] if err is the failure of the guard's release statement, and otherwise err.
+// explain returns [errEndedByBody] if err is the failure of release, the statement that checks before COMMIT that
+// InTx's callback has not ended the transaction. Otherwise it returns err.
 func (g guard) explain(release *pgsql.Statement, err error) error {
 	if e := serverError(err); e != nil && e.Code == g.code && !release.Done {
 		return errEndedByBody
@@ -416,7 +428,7 @@ func (g guard) explain(release *pgsql.Statement, err error) error {
 	return err
 }
 
-// isRefusedCommit reports whether err is the error with which the cursor guard fails a body's own COMMIT.
+// isRefusedCommit reports whether err is the error of a user's COMMIT that InTx's WITH HOLD cursor has made fail.
 func isRefusedCommit(err error) bool {
 	e := serverError(err)
 	return e != nil && strings.Contains(e.Message, commitRefusal)
@@ -429,38 +441,39 @@ func isLateSetTransaction(err error) bool {
 	return e != nil && e.Code == activeTransaction && e.Routine != "PreventInTransactionBlock"
 }
 
-// A fuse stops a connection from sending once its transaction has ended. It is for a body's statements that bypass this
-// package, and would otherwise run in autocommit mode.
+// A fuse stops a connection from sending once its transaction has ended; the fuse is then "blown". It is for statements
+// of InTx's callback that bypass this package, and would otherwise run in autocommit mode.
 //
 // An armed fuse reads pgx's protocol trace, the only hook that pgx offers on an open connection. The trace is slow,
 // because it formats each parameter and row as text, and it can't be paused, because nothing would resume it before the
-// next statement. So a [statementHook], which sees all statements anyway, blows the fuse without arming it.
+// next statement. So on database/sql a [statementHook], which sees all statements anyway, blows the fuse without arming
+// it.
 type fuse struct {
-	frontend *pgproto3.Frontend // nil unless the fuse is armed
+	frontend *pgproto3.Frontend // the connection's protocol layer while it is traced; otherwise nil
 	socket   net.Conn
-	blown    atomic.Bool // the transaction has ended while the body ran
+	blown    atomic.Bool // the transaction has ended while InTx's callback was running
 
-	// hasHeldWrites says that an eager [bufferedSession] has held writes back, which the body's statements can
-	// overtake. hasLostOrder says that a rollback to a savepoint has followed. That may have undone the wrong writes,
-	// so the run must not commit.
+	// hasHeldWrites says that the library had to buffer writes although it can't intercept the user's statements, which
+	// can therefore overtake those writes. hasLostOrder says that a rollback to a savepoint has followed. That may have
+	// undone the wrong writes, so the transaction must not commit.
 	hasHeldWrites, hasLostOrder atomic.Bool
 }
 
-// arm starts reading the connection's protocol trace.
+// arm starts reading the connection's protocol trace, to notice when its transaction ends.
 func (f *fuse) arm(conn *pgx.Conn) {
 	f.socket = conn.PgConn().Conn()
 	f.frontend = conn.PgConn().Frontend()
 	f.frontend.Trace(f, pgproto3.TracerOptions{SuppressTimestamps: true})
 }
 
-// Write receives pgx's trace, one line for each protocol message. It blows the fuse when the server reports that no
+// Write receives pgx's trace, one line for each protocol message. It sets f.blown when the server reports that no
 // transaction is open, and closes the socket if anything is sent after that.
 func (f *fuse) Write(line []byte) (int, error) {
 	switch {
 	case bytes.HasPrefix(line, []byte("B\tReadyForQuery\t")) && bytes.HasSuffix(line, []byte("I\n")):
 		f.blown.Store(true)
-		_ = f.socket.SetWriteDeadline(time.Unix(1, 0)) // for batches, which pgx can send without a trace
-	case f.blown.Load() && bytes.HasPrefix(line, []byte("F\t")): // a message is about to be sent
+		_ = f.socket.SetWriteDeadline(time.Unix(1, 0)) // makes batches fail too, which pgx can send without a trace
+	case f.blown.Load() && bytes.HasPrefix(line, []byte("F\t")): // the client is about to send a protocol message
 		_ = f.socket.Close()
 	case f.hasHeldWrites.Load() && bytes.HasPrefix(line, []byte("B\tCommandComplete\t")) && bytes.Contains(line, []byte("ROLLBACK")):
 		f.hasLostOrder.Store(true)
@@ -471,7 +484,7 @@ func (f *fuse) Write(line []byte) (int, error) {
 // disarm stops the protocol trace, and lets the connection send again. A connection that the fuse has closed stays
 // closed.
 func (f *fuse) disarm(conn *pgx.Conn) {
-	if f.frontend == nil || conn.IsClosed() { // pgx closes in the background, and still reads the hook
+	if f.frontend == nil || conn.IsClosed() { // pgx closes in the background, and still reads the trace hook
 		return
 	}
 	f.frontend.Untrace()
@@ -486,9 +499,9 @@ func isPlain(sql string, args []any) bool {
 	return len(args) > 0 && !slices.ContainsFunc(args, isOption) && !strings.Contains(sql, ";") && !controlsTransaction(sql)
 }
 
-// isForbidden reports whether a body may not run sql, because it begins or ends a transaction. A single statement with
-// parameters is always allowed: it can't do that, though it may look so if it is the name of a prepared statement, such
-// as "start".
+// isForbidden reports whether InTx's callback may not run sql, because sql begins or ends a transaction. A single
+// statement with parameters is always allowed: it can't do either, though it may look so if it is the name of a
+// prepared statement, such as "start".
 func isForbidden(sql string, args []any) bool {
 	hasParameters := slices.ContainsFunc(args, func(arg any) bool { return !isOption(arg) })
 	return (!hasParameters || strings.Contains(sql, ";")) && controlsTransaction(sql)

@@ -28,8 +28,8 @@ import (
 // COMMIT gets a round trip of its own: see standby.go.
 
 // commit sends the statements and COMMIT, and after a success sends the notifications to other processes. It still
-// waits a moment for the answer after ctx has ended. It takes one round trip, or two with a synchronous standby, and
-// one more after a long idle time: see [idleTimer.checkSession].
+// waits a moment for the server's answer after ctx has ended. It takes one round trip, or two with a synchronous
+// standby. After a long idle time it takes one more, to check that the server has not ended the session.
 func (s *Store) commit(
 	ctx context.Context, conn *pgx.Conn, idle *idleTimer, statements []*pgsql.Statement, wal walWrite, notifications []string,
 ) (err error) {
@@ -47,8 +47,9 @@ func (s *Store) commit(
 	return err
 }
 
-// commitWithoutStandby commits as [Store.commit] does, but sends no state query. Use it only if the transaction's own
-// state query has just shown that there is no standby.
+// commitWithoutStandby sends the statements and COMMIT, and then the notifications, like [Store.commit]. It saves the
+// query that asks whether the server has a synchronous standby. Use it only if that query has just shown, in the same
+// transaction, that there is none.
 func (s *Store) commitWithoutStandby(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, notifications []string) error {
 	ctx, cancel := withGracePeriod(ctx)
 	defer cancel()
@@ -59,12 +60,12 @@ func (s *Store) commitWithoutStandby(ctx context.Context, conn *pgx.Conn, statem
 	return err
 }
 
-// commitInBatch sends the statements and COMMIT in one round trip. One of the statements may fill in state. If that
-// shows a standby, it then waits for the standby's confirmation.
+// commitInBatch sends the statements and COMMIT in one round trip. One of the statements may fill in state. If state
+// then shows a synchronous standby, commitInBatch also waits until the standby has confirmed the commit.
 func (s *Store) commitInBatch(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, state *sessionState) error {
 	end := &pgsql.Statement{Text: "COMMIT"}
 	err := pgxSession{conn}.run(ctx, append(statements, end)...)
-	if end.Tag == "COMMIT" { // it has committed, even if the connection failed afterwards
+	if end.Tag == "COMMIT" { // the transaction has committed, even if the connection failed afterwards
 		return s.confirm(ctx, conn, *state) // a batch does not show whether the wait for a standby was cancelled
 	}
 	return failedCommit(conn, end, err)
@@ -87,8 +88,8 @@ func failedCommit(conn *pgx.Conn, end *pgsql.Statement, err error) error {
 }
 
 // commitSeparately commits on a server that is expected to have a synchronous standby. It sends the statements first,
-// and COMMIT in a second round trip, which shows whether the standby has confirmed it. wal is the write that makes
-// COMMIT wait for the standby.
+// and COMMIT in a second round trip, which shows whether the standby has confirmed it. wal is a statement that writes
+// WAL, without which COMMIT would not wait for the standby.
 func (s *Store) commitSeparately(
 	ctx context.Context, conn *pgx.Conn, idle *idleTimer, statements []*pgsql.Statement, wal walWrite,
 ) error {
@@ -108,21 +109,23 @@ func (s *Store) commitSeparately(
 	return err
 }
 
-// stateBeforeEarlyUnlock reads the session's state, and then turns synchronous_commit off for the transaction. The
-// server evaluates columns from left to right, so the state is that from before the change.
+// stateBeforeEarlyUnlock is the query that prepares an asynchronous commit. It reads the server's id, its standbys and
+// the isolation level, and then turns synchronous_commit off for the transaction. The server evaluates columns from
+// left to right, so the values read are those from before the change.
 var stateBeforeEarlyUnlock = newStateQuery(", pg_catalog.set_config('synchronous_commit', 'off', true)")
 
 // commitUnlockingEarly commits so that the transaction's locks are released before the disk flush, and still returns
 // only when the commit is durable. Claims use it, so that the next claim need not wait for the disk.
 //
 //  1. It commits asynchronously, which releases the locks.
-//  2. In the same round trip, a second transaction locks ownRow, and commits synchronously. That writes WAL, and the
-//     WAL is flushed in order, so the first commit is on disk when the second is. A logical message would do too, but
-//     change data capture would get one for each claim. So one is sent only if another transaction has locked ownRow.
-//  3. If the server has got a synchronous standby meanwhile, [Store.flushWAL] follows, because a batch does not show
-//     whether its wait was cancelled.
+//  2. In the same round trip, a second transaction locks ownRow, a row that the first has written, and commits
+//     synchronously. That writes WAL, and the WAL is flushed in order, so the first commit is on disk when the second
+//     is. A logical decoding message would do too, but change data capture would get one for each claim. So such a
+//     message is sent only if another transaction has locked ownRow.
+//  3. If the server has got a synchronous standby meanwhile, [Store.flushWAL] waits for that standby, because a batch
+//     does not show whether a commit's wait was cancelled.
 //
-// Any error after step 1 is an unknown outcome.
+// After any error that follows step 1, it is unknown whether the commit is durable.
 func (s *Store) commitUnlockingEarly(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, ownRow *driver.Read, notifications []string) error {
 	ctx, cancel := withGracePeriod(ctx)
 	defer cancel()
@@ -178,11 +181,11 @@ func rollback(conn *pgx.Conn) {
 	_, _ = conn.Exec(ctx, "ROLLBACK")
 }
 
-// A sessionState describes the server and the current transaction. It is read in each transaction, and not once per
-// connection, because settings can change at any time and a pooler can switch servers.
+// A sessionState is what a transaction has found out about its server, standbys and isolation level. It is read in each
+// transaction, and not once per connection, because settings can change at any time and a pooler can switch servers.
 type sessionState struct {
-	server      serverID // 0 until the server has answered
-	transaction int64    // the start of a caller's transaction in microseconds, which identifies it
+	server      serverID // identifies the server process; 0 until the server has answered
+	transaction int64    // identifies a transaction that the caller has begun, by its start time in microseconds
 	hasStandby  bool     // commits wait for a synchronous standby
 	hasSnapshot bool     // all statements read one snapshot: REPEATABLE READ or SERIALIZABLE
 }
@@ -193,33 +196,36 @@ type serverID int64
 
 const selectServerID = "(pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time()) * 1000000)::bigint"
 
-// These expressions are columns of a [stateQuery].
+// These SQL expressions read the standbys and the isolation level. They are columns of the query for a [sessionState].
 const (
 	standbyNames = "pg_catalog.current_setting('synchronous_standby_names')"
-	// waitedFor is the list of standby names, or NULL if there are names but commits don't wait for them.
+	// waitedFor is the SQL for the list of synchronous standby names. It yields NULL if there are names but commits
+	// don't wait for those standbys.
 	waitedFor = "CASE WHEN " + standbyNames + " = '' OR pg_catalog.current_setting('synchronous_commit') NOT IN ('off', 'local')" +
 		" AND NOT pg_catalog.pg_is_in_recovery() THEN " + standbyNames + " END"
 	isolationLevel = "pg_catalog.current_setting('transaction_isolation')"
 )
 
-// flushAtCommit makes the current transaction's commit wait for the server's disk, also if synchronous_commit is off.
-// The caller acknowledges what was committed, so a crash must not lose it. Stronger values stay, and the session has
-// its own value again after the transaction.
+// flushAtCommit is the SQL expression that makes the current transaction's commit wait for the server's disk, also if
+// synchronous_commit is off. The caller acknowledges what was committed, so a crash must not lose it. Any other value
+// of synchronous_commit is kept, and the session has its own value again after the transaction.
 const flushAtCommit = "CASE pg_catalog.current_setting('synchronous_commit')" +
 	" WHEN 'off' THEN pg_catalog.set_config('synchronous_commit', 'local', true) END"
 
-// A stateQuery is a SELECT that returns a [sessionState], except for its transaction, and may have further columns. It
-// also applies [flushAtCommit], because every transaction that writes the library's records runs one before its commit.
+// A stateQuery is a SELECT that returns the server's id, its synchronous standbys and the isolation level, and may have
+// further columns. It also turns synchronous_commit on if it is off ([flushAtCommit]), because every transaction that
+// writes the library's records runs a stateQuery before its commit.
 type stateQuery struct {
 	carrier *pgsql.Carrier
 	types   []driver.Type
 }
 
-// stateColumns is the number of columns that every [stateQuery] begins with.
+// stateColumns is the number of standard columns that every [stateQuery] begins with, and so the index of its first
+// extra column.
 const stateColumns = 4
 
-// newStateQuery returns a [stateQuery] with further columns. more is their SQL, with a leading comma, and moreTypes has
-// the types of those that are read.
+// newStateQuery returns a query for the server's id, its standbys and the isolation level, followed by extra columns.
+// more is the SQL of those columns, with a leading comma, and moreTypes has the types of those that are read.
 func newStateQuery(more string, moreTypes ...driver.Type) stateQuery {
 	text := "SELECT " + selectServerID + ", " + waitedFor + ", " + isolationLevel + ", " + flushAtCommit + more
 	return stateQuery{
@@ -228,21 +234,22 @@ func newStateQuery(more string, moreTypes ...driver.Type) stateQuery {
 	}
 }
 
-// onlyState is the [stateQuery] without further columns.
+// onlyState is the query for the server's id, its standbys and the isolation level, with no extra columns.
 var onlyState = newStateQuery("")
 
-// askState returns a statement that reads the session's state into state.
+// askState returns a statement that reads the server's id, whether it has a synchronous standby, and the isolation
+// level into state.
 func (s *Store) askState(state *sessionState) *pgsql.Statement {
 	return s.ask(onlyState, func(row []any) { *state = s.recordState(row) })
 }
 
-// ask returns the statement for a state query, which passes its row to onRow.
+// ask returns a statement that runs the query q, and passes its single result row to onRow.
 func (s *Store) ask(q stateQuery, onRow func(row []any)) *pgsql.Statement {
 	return &pgsql.Statement{Text: q.carrier.Text, Carrier: q.carrier, Types: q.types, OnRow: onRow}
 }
 
-// recordState parses the row of a [stateQuery]. It also remembers the server's id and whether it has a standby, for
-// later transactions.
+// recordState parses the result row of a [stateQuery]. It also remembers the server's id and whether the server has a
+// synchronous standby, for later transactions.
 func (s *Store) recordState(row []any) sessionState {
 	names, isText := row[1].(string)
 	level, _ := row[2].(string)
@@ -259,21 +266,21 @@ func (s *Store) recordState(row []any) sessionState {
 	return state
 }
 
-// freshState is how long a transaction's state query stays valid for its commit. A standby that is added within that
-// time is missed. The server promises nothing for such commits either, because each of its processes adopts a new
-// standby separately.
+// freshState is how long a transaction's commit may rely on an earlier query that found no synchronous standby. A
+// standby that is added within that time is missed. The server promises nothing for such commits either, because each
+// of its processes adopts a new standby separately.
 const freshState = 10 * time.Millisecond
 
-// hasJustSeenNoStandby reports whether the transaction has found out within [freshState] that there is no standby, so
-// that its commit needs no state query. It is false if the server names any standby, because the body could have
-// changed synchronous_commit.
+// hasJustSeenNoStandby reports whether the transaction has found out within [freshState] that there is no synchronous
+// standby, so that its commit need not ask again. It is false if the server names any standby, because the user's
+// statements could have changed synchronous_commit.
 func (t *Tx) hasJustSeenNoStandby() bool {
 	return t.snapshot.server != 0 && !t.store.hasNamedStandby.Load() && time.Since(t.snapshot.askedAt) < freshState
 }
 
-// renewState queues a state query before st if the transaction's last one is about to expire. The query is nearly free
-// there, because st needs a statement for the planner's settings anyway. It saves a statement in the commit that soon
-// follows.
+// renewState queues a new query for the server's standbys before st, if the transaction's last answer will soon be too
+// old for the commit to rely on. The query is nearly free there, because st needs a preceding statement for the
+// planner's settings anyway. It saves a statement in the commit that soon follows.
 func (t *transaction) renewState(st *pgsql.Statement) {
 	_, isBuffered := t.s.(*bufferedSession)
 	now := time.Now()

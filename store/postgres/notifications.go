@@ -15,15 +15,15 @@ import (
 // notifications through the pool's [connections.Listener]. Notifications can get lost, so whoever waits for one also
 // polls.
 
-// These are the intervals at which waiting workers and readers poll: while the store receives notifications, and while
-// it does not.
+// These are the intervals at which waiting workers and readers poll the database: a long one while the store receives
+// notifications through LISTEN, and a short one while it does not.
 const (
 	pollWhileListening  = 2 * time.Second
 	pollWithoutListener = 250 * time.Millisecond
 )
 
-// channel returns the name of a schema's NOTIFY channel. It hashes the schema's name, which may be as long as a
-// channel's can be.
+// channel returns the name of a schema's NOTIFY channel. It hashes the schema's name, because that name alone can reach
+// the length limit for channel names.
 func channel(schema string) string {
 	h := fnv.New128a()
 	_, _ = h.Write([]byte("countersign/events/" + schema)) // never fails
@@ -51,8 +51,8 @@ func (s *Store) notify(notifications []string) {
 	})
 }
 
-// Watch implements [driver.Driver]. The first call subscribes onNotify to the notifications of other processes. It
-// returns how often the caller must poll as well.
+// Watch implements [driver.Driver]. The first call subscribes onNotify to the notifications of other processes.
+// Notifications can get lost, so Watch returns how often the caller must also poll the database.
 func (d database) Watch(ctx context.Context, onNotify func(string)) (time.Duration, error) {
 	if err := d.s.enterOutsideBody(ctx); err != nil {
 		return 0, err
@@ -68,8 +68,8 @@ func (d database) Watch(ctx context.Context, onNotify func(string)) (time.Durati
 	return pollWithoutListener, nil
 }
 
-// listenUntilClosed subscribes onNotify to the channel of the store's schema, until the store is closed. Close waits
-// until it has unsubscribed.
+// listenUntilClosed subscribes onNotify to the NOTIFY channel of the store's schema, until the store is closed.
+// [Store.Close] waits until the subscription is removed.
 func (s *Store) listenUntilClosed(onNotify func(string)) {
 	open := s.calls.EnterAgain()
 	if open == nil {

@@ -17,31 +17,34 @@ import (
 //
 //   - Write, Reserve and Notify send nothing. Statements are queued, and go out in order with the next read or with the
 //     commit. Notifications follow the commit.
-//   - Read is one round trip. It locks rows first, then reads the server's clock, and then all unlocked rows in one
-//     statement.
+//   - Read is one round trip. It locks rows first, then reads the server's clock, and then reads all rows that need no
+//     lock in one statement.
 //
 // After a statement has failed, the transaction sends nothing more, and each later round trip returns that error.
 
-// A transaction implements [driver.Tx] on a session. It serves either one of the library's own transactions, as part of
-// an [ownTx], or a single request in a user's [Tx]. Its writes are queued, and sent with the next read or at the end.
+// A transaction implements [driver.Tx] by turning the engine's reads and writes into SQL statements. It serves either a
+// whole transaction of the library's own, as part of an [ownTx], or a single library call in a user's [Tx]. Its writes
+// are queued, and sent with the next read or at the end.
 type transaction struct {
 	store         *Store
 	s             session
-	body          *bodyRun           // the current run of InTx's body; nil outside of InTx
-	queued        []*pgsql.Statement // to be sent before anything else
+	body          *bodyRun           // the state of InTx's current attempt; nil outside of InTx
+	queued        []*pgsql.Statement // unsent statements, which go first in the next round trip
 	sent          bool               // at least one round trip was made
 	wrote         bool               // a write was queued or sent
 	failsOnLock   bool               // others wait for this transaction, so a lock timeout is not retried
-	notifications []string           // the texts to send to other processes after the commit
+	notifications []string           // the NOTIFY payloads to send to other processes after the commit
 	now           time.Time          // the server's time, as of the last lock or call of Now
 	failed        error              // the error of a statement; the transaction can't go on after it
 
-	snapshot        *snapshot // of the user's transaction; nil in the library's own, and in a plain read
-	locked          bool      // it has locked rows
-	reliesOnAbsence bool      // it has reserved a name, or found no row to lock
-	skipsLocked     bool      // it has read with SKIP LOCKED, as a poll does
+	// snapshot is what the library knows about the user's transaction. It is nil in the library's own transactions, and
+	// in a call that only reads.
+	snapshot        *snapshot
+	locked          bool // the transaction has locked rows
+	reliesOnAbsence bool // the transaction has asked for an advisory lock, or has found no row to lock
+	skipsLocked     bool // the transaction has read with SKIP LOCKED, as a poll for work does
 
-	estimatesTime bool // Now extrapolates from the server's last answer, and locks don't read the clock
+	estimatesTime bool // Now extrapolates from the server's last reported time; locking reads don't query the clock
 }
 
 // run sends the queued statements and then the given ones, in one round trip. After a failure, it only returns that
@@ -64,7 +67,7 @@ func (t *transaction) run(ctx context.Context, statements ...*pgsql.Statement) e
 
 // Read implements [driver.Reader]. It takes the row locks first, and then reads everything else in one statement, so
 // that at READ COMMITTED it sees all that was committed before it got the locks. isolation.go handles the higher
-// levels.
+// isolation levels.
 func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	var statements []*pgsql.Statement
 	var locks []*driver.Read
@@ -112,13 +115,13 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	return t.checkSnapshot(ctx, rest)
 }
 
-// readUnlocked runs reads that lock no rows. Above READ COMMITTED, a request in InTx reads on a second connection if it
-// can. At SERIALIZABLE, a read inside the transaction would lock a page of our index, and handlers of unrelated
-// messages would abort each other.
+// readUnlocked runs reads that lock no rows. Above READ COMMITTED, a library call in InTx reads on a second connection
+// if it can. At SERIALIZABLE, a read inside the transaction would take a predicate lock on a page of the library's
+// index, and handlers of unrelated messages would abort each other.
 func (t *transaction) readUnlocked(ctx context.Context, reads []*driver.Read) error {
 	s := t.snapshot
 	if s != nil && t.body != nil && !t.locked && t.store.expectsSnapshot.Load() && !slices.ContainsFunc(reads, s.isPinned) {
-		if err := t.run(ctx); err != nil { // take the advisory lock before reading
+		if err := t.run(ctx); err != nil { // send the queued statements first: they may take an advisory lock
 			return err
 		}
 		isYoung := time.Since(s.began) < sideConnTimeout
@@ -135,7 +138,8 @@ func (t *transaction) readUnlocked(ctx context.Context, reads []*driver.Read) er
 	return t.checkSnapshot(ctx, reads)
 }
 
-// sortLookUps sorts the look-ups of a locking read, so that two transactions that lock the same rows can't deadlock.
+// sortLookUps sorts the keys that a locking read looks up, so that two transactions that lock the same rows do so in
+// the same order and can't deadlock.
 func sortLookUps(r *driver.Read) {
 	if r.LookUps.Len() < 2 || pgsql.IsBounded(r) {
 		return
@@ -171,14 +175,14 @@ func (t *transaction) Write(_ context.Context, writes ...driver.Write) error {
 	return nil
 }
 
-// DeleteAll implements [driver.Tx]. It sends the deletion at once. There may be much to delete, so it lifts the time
-// limit for the transaction's round trips.
+// DeleteAll implements [driver.Tx]. It sends the deletion at once. There may be much to delete, so it lifts the
+// client's time limit for this and later round trips of t, unless statements are being buffered for InTx.
 func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ...any) (int, error) {
 	deletion := t.store.texts.DeleteAll(table, key)
 	t.wrote = true
 	t.snapshot.markChanged(table, true)
 	if b, ok := t.s.(boundSession); ok {
-		t.s = b.session // there may be much to delete
+		t.s = b.session
 	}
 	if err := t.run(ctx, deletion); err != nil {
 		return 0, err
@@ -187,7 +191,8 @@ func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ..
 }
 
 // Reserve implements [driver.Tx]. It queues a statement that takes an advisory lock on a hash of the name. Two names
-// with the same hash would only wait for each other. In InTx the lock is only tried: see [bodyRun.reserve].
+// with the same hash would only wait for each other. In InTx the statement does not wait: if another transaction holds
+// the lock, the attempt ends and is repeated later.
 func (t *transaction) Reserve(_ context.Context, name string) error {
 	number := t.store.lockNumberOf(name)
 	t.reliesOnAbsence = true
@@ -207,15 +212,16 @@ func (s *Store) lockNumberOf(name string) int64 {
 	return int64(binary.BigEndian.Uint64(sum[:])) //nolint:gosec // any bits will do
 }
 
-// Notify implements [driver.Tx]. It keeps the text, which is sent to other processes after the commit.
+// Notify implements [driver.Tx]. It keeps the text, which is sent to other processes with NOTIFY after the commit.
 func (t *transaction) Notify(text string) {
 	if !t.store.options.PollOnly && !slices.Contains(t.notifications, text) {
 		t.notifications = append(t.notifications, text)
 	}
 }
 
-// Now implements [driver.Reader]. It returns the server's time as of the transaction's last lock. Before any lock, or
-// after [ownTx.Enqueue], it estimates the server's current time, and asks the server only if it can't.
+// Now implements [driver.Reader]. It returns the server's time as of the transaction's last row lock. Before any such
+// lock, or once the transaction has queued for advisory locks ([ownTx.Enqueue]), Now estimates the server's current
+// time, and asks the server only if there is no estimate.
 func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 	if t.store.options.Clock != nil {
 		return t.store.options.Clock.Now(), nil
@@ -231,7 +237,7 @@ func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 }
 
 // askTime reads the server's clock into t.now. It uses a second connection if the user's open rows block the
-// transaction's own.
+// transaction's connection.
 func (t *transaction) askTime(ctx context.Context) error {
 	if t.hasOpenRows() {
 		return t.runOnSideConn(ctx, t.store.askTime(&t.now))

@@ -26,7 +26,7 @@ import (
 //   - [ownSession] sends the statements as a batch, and decodes their rows.
 //   - [pgxSession] changes the planner's settings for the library's look-ups, and restores the user's afterwards.
 //   - [boundSession] limits how long the server may take to answer.
-//   - [bufferedSession] holds statements back, so that they share a later round trip.
+//   - [bufferedSession] buffers statements, so that they share a later round trip.
 //
 // The library's own transactions use a boundSession on an ownSession. [Store.InTx] uses a bufferedSession on a
 // boundSession on a pgxSession.
@@ -46,14 +46,14 @@ type batcher interface {
 }
 
 // An ownSession sends its statements unchanged, in one round trip. It is for the library's own transactions, which set
-// the planner's settings once and never need to restore them.
+// the query planner's settings once and, having no user statements, never need to restore them.
 type ownSession struct{ b batcher }
 
 func (s ownSession) run(ctx context.Context, statements ...*pgsql.Statement) (err error) {
 	if len(statements) == 0 {
 		return nil
 	}
-	queries := make([]pgx.QueuedQuery, len(statements)) // Batch.Queue would allocate each
+	queries := make([]pgx.QueuedQuery, len(statements)) // one allocation, where Batch.Queue makes one per statement
 	batch := &pgx.Batch{QueuedQueries: make([]*pgx.QueuedQuery, len(statements))}
 	for i, st := range statements {
 		queries[i] = pgx.QueuedQuery{SQL: st.Text, Arguments: st.Args}
@@ -91,7 +91,8 @@ func scanRows(s *pgsql.Statement, rows pgx.Rows) error {
 	fields := rows.FieldDescriptions()
 	s.Row = make([]any, len(s.Types))
 	for rows.Next() {
-		for i, raw := range rows.RawValues()[:len(s.Types)] { // a carrier's extra columns are not read
+		// Columns beyond s.Types are not read: they only change the planner's settings.
+		for i, raw := range rows.RawValues()[:len(s.Types)] {
 			if err := decode(&s.Row[i], s.Types[i], fields[i].Format, raw); err != nil {
 				return err
 			}
@@ -128,9 +129,9 @@ func decode(v *any, t driver.Type, format int16, raw []byte) (err error) {
 	return err
 }
 
-// A pgxSession sends its statements in one round trip, with the planner's settings that their look-ups need. It
-// restores the previous settings in the same round trip, so it is safe in a transaction that also runs a user's
-// statements.
+// A pgxSession sends its statements in one round trip, with the query planner's settings that make their look-ups use
+// the intended indexes. It restores the previous settings in the same round trip, so it is safe in a transaction that
+// also runs a user's statements.
 type pgxSession struct{ b batcher }
 
 func (s pgxSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
@@ -140,18 +141,17 @@ func (s pgxSession) run(ctx context.Context, statements ...*pgsql.Statement) err
 	return nil
 }
 
-// A bufferedSession holds back statements whose results nobody needs yet, and sends them with the next ones, which
-// saves their round trips. It holds BEGIN and the set-up of an InTx transaction at first, and later the writes of its
-// requests.
+// A bufferedSession buffers statements whose results nobody needs yet, and sends them with the next ones, which saves
+// their round trips. In InTx it first buffers BEGIN and the transaction's set-up, and later the library's writes.
 type bufferedSession struct {
 	session
 	conn      *pgx.Conn
-	pending   []*pgsql.Statement // must reach the server, in this order, before any other statement on conn
-	hasSent   bool               // BEGIN was sent, so an idle connection means that the body has ended the transaction
-	hasWrites bool               // a request has written, so there is something to commit even if nothing was sent
+	pending   []*pgsql.Statement // buffered statements, to be sent in order before any other statement on conn
+	hasSent   bool               // BEGIN was sent, so an idle connection means that the user has ended the transaction
+	hasWrites bool               // the library has written, so there is something to commit even if nothing was sent
 
-	// isEager is set if this package can't intercept the body's own statements. Writes are then sent at once, and held
-	// back only while the user's open rows block the connection.
+	// isEager is set if this package can't intercept the user's own statements in the transaction. The library's writes
+	// are then sent at once, and buffered only while the user's open rows block the connection.
 	isEager bool
 }
 
@@ -174,8 +174,8 @@ func (s boundSession) run(ctx context.Context, statements ...*pgsql.Statement) (
 	if s.conn.PgConn().TxStatus() != 'I' {
 		return s.runInTime(ctx, statements)
 	}
-	// These statements set the transaction's lock timeout. pgx may prepare them first, which waits without a limit if
-	// somebody has locked a whole table.
+	// No transaction is open yet, so these statements are the ones that set lock_timeout. pgx may prepare them first,
+	// which waits without a limit if somebody has locked a whole table.
 	started := time.Now()
 	stuck := s.store.unlessStuck(s.conn, s.store.options.BusyTimeout, func() { err = s.runInTime(ctx, statements) })
 	if stuck && err != nil {
@@ -211,15 +211,15 @@ func (s *Store) answerLimit() time.Duration {
 	return answerTimeout + min(s.options.BusyTimeout, math.MaxInt64-answerTimeout)
 }
 
-// withAnswerLimit returns a context that ends after [Store.answerLimit]. Without it, a caller whose context has no
-// deadline would wait for ever for a server that has vanished.
+// withAnswerLimit returns a context that ends after the longest time that a round trip may take, [Store.answerLimit].
+// Without it, a caller whose context has no deadline would wait for ever for a server that has vanished.
 func (s *Store) withAnswerLimit(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, s.answerLimit())
 }
 
-// unlessStuck calls run, and cancels its statement on conn if that is waiting for a lock after limit. stuck reports
-// whether it did. It is for waits that no lock_timeout covers: of a statement outside a transaction, or of one that is
-// being prepared while its table is locked.
+// unlessStuck calls run, which sends statements on conn, and cancels the current statement if it is waiting for a lock
+// after limit. stuck reports whether a statement was cancelled. unlessStuck is for waits that no lock_timeout covers:
+// those of a statement outside a transaction, or of one that is being prepared while its table is locked.
 func (s *Store) unlessStuck(conn *pgx.Conn, limit time.Duration, run func()) (stuck bool) {
 	watcher := startWatchdog(limit, func(running context.Context) bool {
 		if !s.waitsForLock(running, conn) {
@@ -231,7 +231,7 @@ func (s *Store) unlessStuck(conn *pgx.Conn, limit time.Duration, run func()) (st
 		return true
 	})
 	run()
-	return watcher.stop() // a running check could cancel the connection's next statement
+	return watcher.stop() // waits for a running check, which could otherwise cancel conn's next statement
 }
 
 // watchServer closes conn's socket if a failover has replaced its server, that is, if new connections reach another
@@ -249,8 +249,9 @@ func (s *Store) watchServer(conn *pgx.Conn, period time.Duration, server func() 
 	}).stop
 }
 
-// watchLastServer calls [Store.watchServer] for a connection whose server is not known yet, and assumes the server that
-// last answered the pool. If that server has restarted unnoticed, one slow request loses its connection needlessly.
+// watchLastServer closes conn's socket if a failover replaces its server, until stop is called. It is for a connection
+// whose server is not known yet, and assumes the server that last answered the pool. If that server has restarted
+// unnoticed, one slow request loses its connection needlessly.
 func (s *Store) watchLastServer(conn *pgx.Conn) (stop func() bool) {
 	server := serverID(s.shared.failover.lastServer.Load())
 	return s.watchServer(conn, watchPeriod, func() serverID { return server })
@@ -263,7 +264,7 @@ type watchdog struct {
 
 	mu        sync.Mutex
 	isStopped bool
-	cancel    context.CancelFunc // nil until the first period is over
+	cancel    context.CancelFunc // cancels the checks; nil until the first period is over
 	running   sync.WaitGroup     // counts the goroutine that runs the checks
 	isDone    bool               // a check has returned true; read it only after waiting for running
 }

@@ -21,41 +21,44 @@ import (
 
 // # Requests in a user's transaction
 //
-// A [Tx] runs the engine's requests in a transaction that also has a user's statements. The engine reaches it through
-// [joined], which runs one request at a time, each with a [transaction] of its own.
+// A [Tx] runs requests, which are calls of the library such as enqueuing a job, in a transaction that also has a user's
+// statements. The storage engine reaches the Tx through [joined], which runs one request at a time, each with a
+// [transaction] value of its own.
 //
-// In [Store.InTx], a request's reads are sent at once, and its writes are held back until the next statement or the
-// commit: see [Tx.inBody]. It needs no savepoint, because any failure breaks the whole run. In a transaction that the
-// caller has begun, each write has a savepoint instead: see callertx.go.
+// In [Store.InTx], a request's reads are sent at once, and its writes are buffered until the next statement or the
+// commit: see [Tx.inBody]. The request needs no savepoint, because any failure rolls back the whole transaction. In a
+// transaction that the caller has begun, each write has a savepoint instead: see callertx.go.
 //
 // A request that inserts a job would normally read first. In InTx it can skip that read in two ways:
 //
-//   - A deferred insert is held back like any write, and its statement checks the cached rows that it was decided on.
-//     If the check fails, the body runs again, and reads first: see [transaction.Defer].
+//   - A deferred insert is buffered like any write. Its statement checks that the cached rows which the request used
+//     are unchanged. If the check fails, InTx runs its callback again, and the request then reads first: see
+//     [transaction.Defer].
 //   - A tried insert is sent at once, and reports whether it has inserted. If not, the request reads as usual. It never
-//     makes the body run again: see [transaction.Try].
+//     makes InTx run its callback again: see [transaction.Try].
 
-// A Tx carries out requests in one transaction. AckSafe of their results is false until the
-// transaction has committed. It is safe for concurrent use.
+// A Tx runs requests to the library, such as enqueuing a job, in one Postgres transaction. The AckSafe method of each
+// result, which says whether you may acknowledge the input, is false until the transaction has committed. A Tx is safe
+// for concurrent use.
 //
 // Each write has its own savepoint. So you can continue after a request was refused, or after
 // the server has refused a statement of the library. After a lost connection, every later
 // request gets an error.
 //
-// A write locks its owner's row until the transaction ends. If your transaction writes to
-// several owners, write to them in the order of their ids. Otherwise two transactions can wait
-// for each other, and one gets a [*store.BusyError]. At REPEATABLE READ or SERIALIZABLE, that
-// error can also mean that another transaction has changed the owner since yours began. Repeat
-// the whole transaction then.
+// A write to an owner, an object with its own state such as an order, locks that owner's row until the transaction
+// ends. If your transaction writes to several owners, write to them in the order of their ids. Otherwise two
+// transactions can wait for each other, and one gets a [*store.BusyError]. At REPEATABLE READ or SERIALIZABLE, that
+// error can also mean that another transaction has changed the owner since yours began. Repeat the whole transaction
+// then.
 //
 // Reads lock nothing. What they return may have changed when you write.
 //
 // It also has the methods of [store.Backend] and some more, which go doc does not show here.
 // The documentation of package [store] lists them under "Methods".
 type Tx struct {
-	// PGX is the database's own transaction, for statements of yours. Inside
-	// [Store.InTx] its Commit and Rollback do nothing and return an error. Package
-	// idempotency rolls back if a Rollback is followed by a status of 400 or more.
+	// PGX is the underlying pgx transaction, for your own statements. Inside [Store.InTx] its Commit and Rollback do
+	// nothing and return an error. The HTTP middleware of package idempotency does roll back if a handler calls
+	// Rollback and then responds with a status of 400 or more.
 	PGX pgx.Tx
 
 	txMark
@@ -65,26 +68,27 @@ type Tx struct {
 
 type txMark = engine.Unwrapped[Tx]
 
-// A txState is the part of a [Tx] that changes. It is behind a pointer because [Tx.Record] copies the Tx: like the
-// method that it forwards to, it must stay in the method set of the value.
+// A txState is the mutable part of a [Tx]. It is behind a pointer because [Tx.Record] has a value receiver, and so
+// copies the Tx. Record needs that receiver to stay in the method set of a Tx value, like the embedded method that it
+// forwards to.
 type txState struct {
-	committed func() // makes AckSafe of the results true; called only when the commit is certain
+	committed func() // marks the requests' results as safe to acknowledge; called only once the commit is certain
 	store     *Store
-	s         session   // a *bufferedSession while writes can be held back
-	conn      *pgx.Conn // set only in a caller's own transaction of pgx
-	body      *bodyRun  // the current run of InTx's body; nil in a caller's own transaction
+	s         session   // sends the statements; a *bufferedSession while writes can be buffered
+	conn      *pgx.Conn // the connection of a pgx transaction that the caller has begun; otherwise nil
+	body      *bodyRun  // the state of InTx's current attempt; nil in a transaction that the caller has begun
 
-	driverLock *driverLock // set only if requests use a connection of database/sql directly
+	driverLock *driverLock // database/sql's lock on the connection; nil unless requests use its driver directly
 
-	mu            sync.Mutex // held during a whole request, so that the statements of two requests don't mix
-	done          bool       // the body or the transaction has ended; requests now get store.ErrTxDone
-	broken        error      // the error of every later request; InTx never commits once it is set
-	notifications []string   // the texts to send to other processes after the commit
+	mu            sync.Mutex // held during each library call, so that the statements of two calls don't mix
+	done          bool       // InTx's callback or the transaction has ended; calls now get store.ErrTxDone
+	broken        error      // the failure that every later call returns; InTx never commits once it is set
+	notifications []string   // the NOTIFY payloads to send to other processes after the commit
 
 	snapshot snapshot
-	isUsed   bool // a request has read or written, so its result may need the standby's confirmation
-	hasWAL   bool // a caller's transaction has written WAL, so its commit waits for the standby
-	wasEnded bool // a caller's transaction was ended by SQL text, so its Commit proves nothing
+	isUsed   bool // the library has read or written, so its results may need the standby's confirmation
+	hasWAL   bool // a transaction begun by the caller has written WAL, so its commit waits for the standby
+	wasEnded bool // SQL text has ended the caller's transaction, so a successful Commit call proves nothing
 }
 
 var (
@@ -92,7 +96,8 @@ var (
 	_ once.Tx       = (*Tx)(nil)
 )
 
-// newTx returns a Tx that has no session yet. settled says when its results become safe to acknowledge. s may be nil.
+// newTx returns a Tx that can't send statements until the caller sets its session. settled tracks whether the
+// transaction has committed, which makes its results safe to acknowledge. s may be nil.
 func (s *Store) newTx(settled *countersign.Settlement) *Tx {
 	t := &Tx{txState: &txState{store: s}}
 	var of engine.Store
@@ -114,7 +119,8 @@ func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
 	return t.Tx.Record(ctx, trigger, id, payload)
 }
 
-// joined is the [driver.Driver] through which the engine runs requests in the open transaction of a [Tx].
+// joined is the [driver.Driver] through which the storage engine reads and writes in the open transaction of a [Tx],
+// instead of beginning transactions of its own.
 type joined struct{ t *Tx }
 
 // Writable implements [driver.Driver]. It returns an error if the transaction accepts no more requests.
@@ -138,8 +144,8 @@ func (j joined) Now(ctx context.Context) (now time.Time, err error) {
 	return now, err
 }
 
-// Read implements [driver.Reader]. In a caller's own transaction, a read that must be durable also makes the commit
-// wait for the synchronous standby.
+// Read implements [driver.Reader]. In a transaction that the caller has begun, a read whose rows must survive a
+// failover (a Durable query) also makes the commit wait for the synchronous standby.
 func (j joined) Read(ctx context.Context, reads ...*driver.Read) error {
 	return j.read(ctx, func(ctx context.Context, x *transaction) error {
 		j.t.snapshot.markShown(reads)
@@ -160,7 +166,8 @@ func (j joined) Read(ctx context.Context, reads ...*driver.Read) error {
 	})
 }
 
-// read runs f as one read-only request, under the Tx's lock. In InTx, a failure breaks the whole run.
+// read runs f, which only reads, in the open transaction and under the Tx's lock. In InTx, a failure of f keeps the
+// transaction from committing.
 func (j joined) read(ctx context.Context, f func(context.Context, *transaction) error) error {
 	t := j.t
 	t.lock()
@@ -176,8 +183,8 @@ func (j joined) read(ctx context.Context, f func(context.Context, *transaction) 
 	return txError(ctx, err, time.Now())
 }
 
-// Transact implements [driver.Driver]. It runs one request that may write, inside the open transaction, and commits
-// nothing.
+// Transact implements [driver.Driver]. It runs body, one library call that may write, inside the user's open
+// transaction, and commits nothing.
 func (j joined) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
 	t := j.t
 	t.lock()
@@ -191,7 +198,7 @@ func (j joined) Transact(ctx context.Context, body func(context.Context, driver.
 		if t.body != nil {
 			return t.inBody(ctx, x, body)
 		}
-		// Retry if another transaction has inserted one of the same rows since the request read.
+		// Retry if another transaction has inserted one of the same rows since body read them as absent.
 		err := t.withSavepoint(ctx, x, body)
 		if _, met := errors.AsType[*driver.ExistsError](err); !met || t.broken != nil || n == maxAttempts {
 			return err
@@ -199,9 +206,9 @@ func (j joined) Transact(ctx context.Context, body func(context.Context, driver.
 	}
 }
 
-// inBody runs one request that may write, in the transaction of [Store.InTx]. It holds the request's writes back until
-// the next statement or the commit, if the session allows that. A refusal leaves the run usable, and any other failure
-// breaks it.
+// inBody runs body, one library call that may write, in the transaction of [Store.InTx]. It buffers the call's writes
+// until the next statement or the commit, if the session allows that. If body returns an error of its own before
+// writing, the transaction stays usable. Any other failure keeps the transaction from committing.
 func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Context, driver.Tx) error) error {
 	started := time.Now()
 	if t.body.guard == settingGuard && t.snapshot.server == 0 {
@@ -214,7 +221,7 @@ func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Conte
 	case err != nil && x.wrote:
 		return t.abort(ctx, err, started)
 	case err != nil:
-		return err // refused
+		return err // the call was refused before it wrote, so the transaction stays usable
 	}
 	t.notifications = append(t.notifications, x.notifications...)
 	if buffer, ok := t.s.(*bufferedSession); ok && (!buffer.isEager || buffer.conn.PgConn().IsBusy()) {
@@ -222,7 +229,7 @@ func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Conte
 			t.body.fuse.hasHeldWrites.Store(true)
 		}
 		for _, st := range x.queued {
-			st.Keep() // the caller may use its memory again
+			st.Keep() // copy the byte arguments, because the caller may reuse their memory before they are sent
 		}
 		buffer.pending = append(buffer.pending, x.queued...)
 		buffer.hasWrites = buffer.hasWrites || x.wrote
@@ -236,8 +243,8 @@ func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Conte
 	return nil
 }
 
-// offer returns the [driver.Tx] that a request gets. That is x itself, or a [finalRequest] if the body could not run
-// again.
+// offer returns the [driver.Tx] for one library call inside InTx. That is x itself if InTx could run its callback
+// again. Otherwise it is a wrapper that forbids optimistic (deferred) inserts, whose failure needs such a retry.
 func (run *bodyRun) offer(x *transaction) driver.Tx {
 	if run.rerun.IsPossible() {
 		return x
@@ -245,15 +252,15 @@ func (run *bodyRun) offer(x *transaction) driver.Tx {
 	return finalRequest{x}
 }
 
-// A finalRequest is a transaction that allows no deferred inserts. It is for a body that could not run again if such an
-// insert failed.
+// A finalRequest is a transaction that allows no deferred inserts, which skip their reads and are checked only later.
+// It is used when InTx could not run its callback again after such a check has failed.
 type finalRequest struct{ *transaction }
 
 // CanDefer implements [deferred.Tx].
 func (finalRequest) CanDefer() bool { return false }
 
-// lock gives one request exclusive use of the connection. It takes the lock of database/sql, if there is one, and then
-// t.mu.
+// lock gives one library call exclusive use of the connection. It takes database/sql's lock on the connection, if there
+// is one, and then t.mu.
 func (t *Tx) lock() {
 	if t.driverLock != nil {
 		t.driverLock.Lock()
@@ -268,8 +275,8 @@ func (t *Tx) unlock() {
 	}
 }
 
-// ready returns nil if the transaction accepts another request, and otherwise the error for that request. The caller
-// holds t.mu.
+// ready returns nil if the transaction accepts another library call, and otherwise the error that the call must return.
+// The caller holds t.mu.
 func (t *Tx) ready(ctx context.Context) error {
 	switch {
 	case t.done, t.wasEnded:
@@ -286,23 +293,24 @@ func (t *Tx) ready(ctx context.Context) error {
 	return store.CheckContext(ctx)
 }
 
-// end makes all later requests fail with [store.ErrTxDone].
+// end makes all later library calls on t fail with [store.ErrTxDone].
 func (t *Tx) end() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.done = true
 }
 
-// abort breaks the current run of InTx because of err, so that it never commits. It returns the error that this and all
-// later requests get.
+// abort marks InTx's current attempt as failed with err, so that its transaction never commits. It returns the error
+// that the current library call and all later ones on t get.
 func (t *Tx) abort(ctx context.Context, err error, started time.Time) error {
 	t.body.failed = err
 	t.broken = txError(ctx, err, started)
 	return t.broken
 }
 
-// explain returns the error of a round trip in InTx. It turns the timeout of an out-of-order lock into errOutOfOrder,
-// and a success into [errMessageLocked] if an advisory lock was taken. A nil run returns err unchanged.
+// explain translates the result of a round trip in InTx. A timeout on a row lock that was requested out of sort order
+// becomes errOutOfOrder. A success becomes [errMessageLocked] if another transaction holds an advisory lock that this
+// one needs. With a nil receiver, explain returns err unchanged.
 func (run *bodyRun) explain(err error) error {
 	if run == nil {
 		return err
@@ -325,18 +333,18 @@ func txError(ctx context.Context, err error, started time.Time) error {
 	return wrap(err, time.Since(started))
 }
 
-// A snapshot records what the library knows about a user's transaction: the session's state, and the tables that its
-// requests have read and written.
+// A snapshot records what the library knows about a user's transaction: its server, standby and isolation level, and
+// the tables that the library has read and written in it.
 type snapshot struct {
 	sessionState
-	began   time.Time              // when InTx began the run; zero in a caller's own transaction
-	askedAt time.Time              // when the last state query was sent, or slightly earlier
-	changes map[*driver.Table]bool // the tables that requests have written; true if they have deleted rows
+	began   time.Time              // when InTx began this attempt; zero if the caller began the transaction
+	askedAt time.Time              // when the query for sessionState was last sent, or slightly earlier
+	changes map[*driver.Table]bool // the tables that the library has written; true if it has deleted rows
 	shown   map[*driver.Table]bool // the tables from which the user has been given results
 }
 
-// markChanged records that a request has written to a table, and whether it has deleted rows. It does nothing on a nil
-// snapshot, which the library's own transactions have.
+// markChanged records that the library has written to a table in a user's transaction, and whether it has deleted rows.
+// It does nothing on a nil snapshot, which the library's own transactions have.
 func (s *snapshot) markChanged(table *driver.Table, deletes bool) {
 	if s == nil {
 		return
@@ -347,8 +355,8 @@ func (s *snapshot) markChanged(table *driver.Table, deletes bool) {
 	s.changes[table] = s.changes[table] || deletes
 }
 
-// markShown records that the user has seen this snapshot of the reads' tables. Reads without look-ups count too,
-// because the engine sends one when its cache has answered instead.
+// markShown records that the user has been given results from the tables of reads, as this transaction sees them. A
+// read with no keys to look up counts too, because the engine sends one when it has answered from its cache.
 func (s *snapshot) markShown(reads []*driver.Read) {
 	if s.shown == nil {
 		s.shown = map[*driver.Table]bool{}
@@ -363,15 +371,16 @@ var (
 	_ deferred.Comparer = (*transaction)(nil)
 )
 
-// CanDefer implements [deferred.Tx]. Inserts can be deferred only in a body's first run, and only once it is known to
-// be at READ COMMITTED. At higher levels, the insert's check would read an old snapshot.
+// CanDefer implements [deferred.Tx]. It reports whether an insert may skip its reads and be checked later, when it is
+// sent. That is allowed only in InTx's first attempt, and only once the transaction is known to be at READ COMMITTED.
+// At higher levels, the insert's check would read an old snapshot.
 func (t *transaction) CanDefer() bool {
 	return t.canSkipRead() && !t.body.isRepeated && t.snapshot.server != 0 && !t.snapshot.hasSnapshot
 }
 
-// CanTry implements [deferred.Comparer]. Inserts can be tried at READ COMMITTED. A body's first request does not know
-// its isolation level yet, so it assumes that of the store's last body. That is safe, because its snapshot is fresh at
-// any level.
+// CanTry implements [deferred.Comparer]. It reports whether a conditional insert may be sent at once, without reading
+// first, which needs READ COMMITTED. The first library call in InTx does not know the isolation level yet, so it
+// assumes that of the store's last InTx. That is safe, because the first call's snapshot is fresh at any level.
 func (t *transaction) CanTry() bool {
 	if !t.canSkipRead() {
 		return false
@@ -382,12 +391,12 @@ func (t *transaction) CanTry() bool {
 	return !t.snapshot.hasSnapshot
 }
 
-// canSkipRead reports whether a request in InTx may insert without reading first. It may not with [Options.Clock],
-// which can stand still and then can't number new rows. Nor may it where a read would fail, because the request's
-// result must not depend on what the process has cached.
+// canSkipRead reports whether a library call in InTx may insert without reading first. It may not with [Options.Clock],
+// which can stand still and so can't supply unique numbers for new rows. Nor may it where a read would fail, because
+// the call's result must not depend on what the process has cached.
 func (t *transaction) canSkipRead() bool {
 	buffer, holdsWrites := t.s.(*bufferedSession)
-	_, isOtherDriver := t.s.(*sqlConn) // it sends the insert at once, and still saves the read
+	_, isOtherDriver := t.s.(*sqlConn) // a driver other than pgx sends the insert at once, but still saves the read
 	if (!holdsWrites && !isOtherDriver) || t.snapshot == nil || t.store.options.Clock != nil {
 		return false
 	}
@@ -400,8 +409,9 @@ func (t *transaction) HasChanged(table *driver.Table) bool {
 	return hasChanged
 }
 
-// Defer implements [deferred.Tx]. It queues an insert that checks its own assumptions. It does not mark the table as
-// changed, because the statement may insert nothing, and the commit must then still wait for a standby.
+// Defer implements [deferred.Tx]. It queues an insert whose statement also checks that the cached rows it relies on are
+// unchanged. Defer does not mark the table as changed, because the statement may insert nothing, and the commit must
+// then still wait for a standby.
 func (t *transaction) Defer(insert deferred.Insert) {
 	st := t.store.texts.DeferredInsert(insert)
 	if !slices.Contains(t.body.assumed, insert.Assumed) {
@@ -414,16 +424,17 @@ func (t *transaction) Defer(insert deferred.Insert) {
 	t.wrote = true
 }
 
-// awaitVerdict registers a deferred insert whose id may be a duplicate, and returns the callback for the row in which
-// the server says whether it was. If that row never comes, [bodyRun.endVerdicts] ends the wait.
+// awaitVerdict registers a queued insert whose job id may already exist. It returns the callback for the result row in
+// which the server says whether the job was a duplicate. If that row never comes, [bodyRun.endVerdicts] reports the job
+// as no duplicate.
 func (run *bodyRun) awaitVerdict(d *deferred.Duplicate) func(row []any) {
 	i := len(run.verdicts)
 	run.verdicts = append(run.verdicts, d)
 	return func(row []any) { run.endVerdict(i, row[0] == int64(0)) }
 }
 
-// endVerdict tells the request of the i-th deferred insert whether its id was a duplicate, unless it has been told
-// already.
+// endVerdict reports whether the job of the i-th insert in run.verdicts was a duplicate, by calling that entry's Done
+// function. Later calls for the same insert do nothing.
 func (run *bodyRun) endVerdict(i int, wasThere bool) {
 	d := run.verdicts[i]
 	run.verdicts[i] = nil
@@ -432,15 +443,16 @@ func (run *bodyRun) endVerdict(i int, wasThere bool) {
 	}
 }
 
-// endVerdicts ends the wait of each deferred insert that the server has not answered, and reports it as no duplicate.
+// endVerdicts reports "no duplicate" for each queued job insert that the server has not answered. Call it when InTx's
+// attempt ends.
 func (run *bodyRun) endVerdicts() {
 	for i := range run.verdicts {
 		run.endVerdict(i, false)
 	}
 }
 
-// Try implements [deferred.Comparer]. It sends an insert at once, and reports whether the rows were inserted. It marks
-// their tables as changed only if the insert stands in for a row lock.
+// Try implements [deferred.Comparer]. It sends a conditional insert at once, and reports whether the rows were
+// inserted. It marks their tables as changed only if the insert takes the place of a locking read (insert.Lock).
 func (t *transaction) Try(ctx context.Context, insert deferred.Insert) (isInserted bool, err error) {
 	st := t.store.texts.TriedInsert(insert)
 	st.OnRow = func([]any) { t.wrote, isInserted = true, true }
@@ -463,9 +475,9 @@ func (t *transaction) Try(ctx context.Context, insert deferred.Insert) (isInsert
 	return isInserted, nil
 }
 
-// checkDeferred sends the pending deferred inserts before a rollback, to check their assumptions. The body has acted on
-// those, so its error or refusal counts only if they held. If not, checkDeferred breaks the run, which is then
-// repeated. The caller holds t.mu, or the body has ended.
+// checkDeferred sends the buffered optimistic inserts before a rollback, to check that the cached rows they rely on are
+// unchanged. InTx's callback has acted on those rows, so its error or refusal counts only if they were current. If not,
+// checkDeferred fails the attempt, and InTx repeats it. The caller holds t.mu, or the callback has returned.
 func (t *Tx) checkDeferred(ctx context.Context) {
 	buffer, ok := t.s.(*bufferedSession)
 	if !ok || t.body.isRepeated || t.broken != nil || ctx.Err() != nil || !slices.ContainsFunc(buffer.pending, pgsql.IsDeferredInsert) {
@@ -476,7 +488,8 @@ func (t *Tx) checkDeferred(ctx context.Context) {
 	}
 }
 
-// wasAssumedWrongly reports whether err says that a statement's check has failed, because a cached row has changed.
+// wasAssumedWrongly reports whether err comes from an optimistic write that has failed because a row it relied on no
+// longer matches the cached copy.
 func wasAssumedWrongly(err error) bool {
 	e := serverError(err)
 	return e != nil && strings.Contains(e.Message, pgsql.WrongAssumption)

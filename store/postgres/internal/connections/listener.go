@@ -24,29 +24,29 @@ const (
 	maxReconnectDelay = 30 * time.Second
 )
 
-// probeAgainAfter is how long the listener waits before it tries again, after it has found that a pooler delivers no
-// notifications.
+// probeAgainAfter is how long the listener waits before it connects again, after it has found that a connection pooler
+// such as PgBouncer delivers no notifications.
 const probeAgainAfter = 10 * time.Minute
 
-// A Subscription passes the notifications of one channel to one store.
+// A Subscription passes the notifications of one Postgres NOTIFY channel to one store.
 type Subscription struct {
 	Channel     string
 	OnNotify    func(payload string) // is called for each notification, and must not block
-	IsListening atomic.Bool          // the connection listens on Channel; changed under Listener.mu
+	IsListening atomic.Bool          // the listener's connection listens on Channel; changed under Listener.mu
 }
 
-// A Listener receives the notifications of other processes for all stores of a pool. While it has subscriptions, it
-// keeps one connection outside of the pool. No guarantee depends on it, because whoever waits for a notification also
-// polls.
+// A Listener receives the Postgres notifications of other processes for all stores of a pool. While it has
+// subscriptions, it keeps one connection outside of the pool. No guarantee depends on the listener, because whoever
+// waits for a notification also polls.
 type Listener struct {
 	Pool *pgxpool.Pool
 
-	lifecycle sync.Mutex // held by Add and Remove, so that one run ends before the next begins
-	stop      func()     // ends run and waits for it; nil without subscriptions
+	lifecycle sync.Mutex // held by Add and Remove, so that one listening goroutine ends before the next begins
+	stop      func()     // ends the listening goroutine and waits for it; nil without subscriptions
 
 	mu        sync.Mutex
-	channels  map[string][]*Subscription // by name; no slice is empty, or changed in place
-	interrupt context.CancelFunc         // wakes the connection after channels has changed
+	channels  map[string][]*Subscription // subscriptions by channel name; no slice is empty, or changed in place
+	interrupt context.CancelFunc         // wakes the listening goroutine after the channels map has changed
 
 	disconnect atomic.Pointer[context.CancelFunc] // ends the current connection
 }
@@ -91,7 +91,8 @@ func (l *Listener) Remove(sub *Subscription) {
 	}
 }
 
-// change calls edit under l.mu, and then wakes the connection, so that it listens on what l.channels has now.
+// change calls edit under l.mu to change l.channels. It then wakes the listening goroutine, which sends LISTEN and
+// UNLISTEN to match.
 func (l *Listener) change(edit func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -137,7 +138,7 @@ func (l *Listener) listen(ctx context.Context) (worked bool) {
 	if !hears {
 		closeWithTimeout(conn)
 		if err == nil {
-			_ = runner.Sleep(ctx, probeAgainAfter) // run checks for the end of its context
+			_ = runner.Sleep(ctx, probeAgainAfter) // if ctx ends during the sleep, Listener.run notices that
 		}
 		return false
 	}
@@ -159,7 +160,7 @@ func (l *Listener) listen(ctx context.Context) (worked bool) {
 	return worked
 }
 
-// watchChannels returns a copy of l.channels, and a context that ends when they change.
+// watchChannels returns a copy of l.channels, and a context that ends when a subscription is added or removed.
 func (l *Listener) watchChannels(ctx context.Context) (map[string][]*Subscription, context.Context) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -178,7 +179,7 @@ func changeChannels(ctx context.Context, conn *pgx.Conn, listened, wanted map[st
 		}
 	}
 	if len(statements) == 0 {
-		return nil // the connection is about to be closed
+		return nil // no subscription is left, so the connection is about to be closed
 	}
 	for name := range listened {
 		if wanted[name] == nil {
@@ -191,8 +192,8 @@ func changeChannels(ctx context.Context, conn *pgx.Conn, listened, wanted map[st
 	return err
 }
 
-// markListening sets IsListening for the subscriptions of the listened channels. It wakes each one for which that is
-// new with an empty payload, because it may have missed notifications.
+// markListening sets IsListening for the subscriptions of the channels in listened. It calls OnNotify with an empty
+// payload for each subscription that was not listening before, because that one may have missed notifications.
 func (l *Listener) markListening(listened map[string][]*Subscription) {
 	var started []*Subscription
 	l.mu.Lock()
@@ -256,8 +257,9 @@ func connectOutsidePool(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, err
 			return nil, err
 		}
 	}
-	config.ConnConfig.OnNotification = nil // the user's hook would take our notifications
-	// A wait is interrupted whenever a store comes or goes. The user's handler may send cancel requests.
+	config.ConnConfig.OnNotification = nil // the user's hook would consume the library's notifications
+	// The wait for notifications is interrupted whenever a subscription is added or removed. Do that with a socket
+	// deadline, because the user's context watcher might send the server a cancel request each time.
 	config.ConnConfig.BuildContextWatcherHandler = func(conn *pgconn.PgConn) ctxwatch.Handler {
 		return &pgconn.DeadlineContextWatcherHandler{Conn: conn.Conn()}
 	}

@@ -10,10 +10,10 @@ import (
 
 // # Plans
 //
-// The engine knows which index a look-up is for, and the server takes no hints. Its planner goes by statistics, which
-// are often wrong for a queue: they were taken while the table was empty, or while all jobs had ended. It then finds
-// all indexes equally cheap, or prefers to read the table, and a prepared statement keeps that plan through the next
-// burst.
+// The engine knows which index a look-up is for, but Postgres takes no hints. Its planner goes by statistics, which are
+// often wrong for a queue: they were taken while the table was empty, or while all jobs had ended. The planner then
+// finds all indexes equally cheap, or prefers a sequential scan, and a prepared statement keeps that plan through the
+// next burst of jobs.
 //
 // So we leave the planner only one plan:
 //
@@ -21,16 +21,17 @@ import (
 //  2. It is planned with sorting turned off: see [PlannerSettings]. That excludes sequential scans, bitmap scans, and
 //     all indexes with another order.
 //  3. No other index has that order. The planner drops a column from the order if it is compared with an equals sign.
-//     If nothing would be left, or what is left begins another index too, the last such column is compared with >= and
-//     <= instead.
+//     If no column would be left, or the columns that are left begin another index too, the last column to be matched
+//     exactly is compared with >= and <= instead.
 //
-// Only the last one can be: a scan of a B-tree doesn't end at a bound that follows another range.
+// Only the last such column can be compared in this way: a scan of a B-tree doesn't end at a bound that follows another
+// range.
 //
 // The third rule can't be met for every conceivable query, such as one for an exact time and key in an index by time.
-// TestPlansDoNotDependOnStatistics tries all that the engine declares.
+// TestPlansDoNotDependOnStatistics checks all queries that the engine declares.
 
-// comparedAsEqual returns how many leading columns of a look-up are compared with "=". The look-up is sorted by the
-// remaining columns of its index, which keeps the planner from choosing another one.
+// comparedAsEqual returns how many leading columns of the query's index are compared with "=". The query is sorted by
+// the remaining columns of that index, which keeps the planner from choosing another index.
 func comparedAsEqual(q *driver.Query) int {
 	if q.Equal == len(q.Order()) || q.Equal > 0 && hasRival(q, q.Equal) {
 		return q.Equal - 1
@@ -39,7 +40,7 @@ func comparedAsEqual(q *driver.Query) int {
 }
 
 // hasRival reports whether another index of the table could give the query's order once the first n columns of the
-// query's index are fixed: apart from those, both begin with the same column.
+// query's index are fixed: apart from the fixed columns, both indexes begin with the same column.
 func hasRival(q *driver.Query, n int) bool {
 	fixed, next := q.Order()[:n], q.Order()[n]
 	return slices.ContainsFunc(otherIndexes(q), func(columns []int) bool {
@@ -66,8 +67,8 @@ func otherIndexes(q *driver.Query) (all [][]int) {
 	return all
 }
 
-// planningOf returns the planner's settings that a look-up needs in order to use its index. isTop says that it ends
-// with LIMIT 1.
+// planningOf returns the planner's settings that q needs in order to use its intended index. isTop says that the query
+// ends with LIMIT 1.
 func planningOf(q *driver.Query, isTop bool) Planning {
 	same := comparedAsEqual(q)
 	allowsIncrementalSort := len(q.Order()) > same+1 && hasRival(q, same)
@@ -80,8 +81,8 @@ func planningOf(q *driver.Query, isTop bool) Planning {
 	return NoSortsIfKept
 }
 
-// alongIndex returns the WHERE conditions and the ORDER BY list that make a look-up use its index. The table's alias is
-// x, and given has the SQL expressions for the look-up's values.
+// alongIndex returns the WHERE conditions and the ORDER BY list that make the planner use q's index. The table's alias
+// is x, and given has the SQL expressions for the values to look up.
 func alongIndex(q *driver.Query, given []string) (where []string, order string) {
 	t, by, same := q.Table, q.Order(), comparedAsEqual(q)
 	where = equals(t, by[:same], given)
@@ -117,39 +118,43 @@ func conditionOf(t *driver.Table, x *driver.Index) (where []string) {
 
 // # The planner's settings
 //
-// The server doesn't tell when it plans, so every statement that looks rows up is sent with the settings that its plan
-// needs.
+// A client can't tell when the server plans a prepared statement, so every statement that looks rows up is sent with
+// the settings that its plan needs.
 //
 // The settings are local to the transaction. In a transaction that runs a user's statements, they are restored in the
 // same round trip, also before the commit, which can run the user's deferred triggers. Meanwhile the user's values are
-// kept in settings of our own. That takes five function calls for each setting, so the usual look-ups of a handler
-// change only one.
+// kept in custom settings named countersign.*. That takes five function calls for each setting, so the usual look-ups
+// of a handler change only one setting.
 
-// A Planning says which of the planner's settings a statement needs. Each value includes the settings of the lower
-// ones.
+// A Planning says which settings of the Postgres query planner, such as enable_sort = off, a statement needs in order
+// to use the intended index. Each value includes the settings of the lower ones.
 type Planning uint8
 
-// These are the values of a [Planning], from no settings to all.
+// These are the sets of query planner settings that a statement can need, from none to all.
 const (
-	AnyPlan       Planning = iota // it looks nothing up
-	NoSortsIfKept                 // no other index competes, so only a plan that is kept as its table grows goes wrong
-	noSorts                       // it finds one row for each look-up
+	AnyPlan Planning = iota // the statement looks no rows up, and needs no settings
+	// NoSortsIfKept turns enable_sort off for a statement that could use no other index. Without the setting, only a
+	// cached plan that is kept while its table grows goes wrong.
+	NoSortsIfKept
+	noSorts // enable_sort is off, for a LIMIT 1 query that could also use another index
 	AllSettings
 )
 
 var sortsOff = setting{"enable_sort", "off"}
 
-// PlannerSettings has, for each [Planning], the SQL calls that apply and restore its settings.
+// PlannerSettings has the SQL calls that apply and restore the query planner's settings, indexed by the [Planning] that
+// a statement needs.
 var PlannerSettings = [...]settingCalls{
 	NoSortsIfKept: callsFor(sortsOff),
 	noSorts:       callsFor(sortsOff),
 	AllSettings: callsFor(
 		sortsOff,
-		setting{"enable_incremental_sort", "off"}, // it would let in an index that only begins with the right order
-		setting{"enable_seqscan", "off"},          // a DELETE has no order
-		// The planner takes LIMIT $1 for a tenth of all rows. Such a plan looks so expensive that the server would plan
-		// each call anew, compile the plan, or start workers for it. So does the sort that merges look-ups, since
-		// sorting is off.
+		// An incremental sort would let the planner use an index that has only the first columns of the order.
+		setting{"enable_incremental_sort", "off"},
+		setting{"enable_seqscan", "off"}, // a DELETE has no ORDER BY to rule out a sequential scan
+		// The planner assumes that LIMIT $1 returns a tenth of all rows. Such a plan looks so expensive that the server
+		// would plan each call anew, JIT-compile the plan, or start parallel workers for it. The sort that merges the
+		// rows of several look-ups looks as expensive, since enable_sort is off.
 		setting{"plan_cache_mode", "force_generic_plan"},
 		setting{"jit", "off"},
 		setting{"max_parallel_workers_per_gather", "0"},
@@ -159,12 +164,12 @@ var PlannerSettings = [...]settingCalls{
 // A setting is one of the server's configuration parameters, with the value that the library needs.
 type setting struct{ name, value string }
 
-// set returns the call that changes the setting until the transaction ends.
+// set returns the SQL call that changes the setting until the transaction ends.
 func (s setting) set() string {
 	return fmt.Sprintf("pg_catalog.set_config('%s', '%s', true)", s.name, s.value)
 }
 
-// settingCalls are three lists of SQL function calls, for the columns of a SELECT. Set applies some settings,
+// settingCalls are three lists of SQL function calls, for the columns of a SELECT. Set applies some server settings,
 // saveAndSet first saves their current values, and Restore brings the saved values back.
 type settingCalls struct{ Set, saveAndSet, Restore string }
 
@@ -185,15 +190,20 @@ func callsFor(settings ...setting) settingCalls {
 	}
 }
 
-// A Carrier is a SELECT without a table that is sent anyway, such as a state query. It can apply or restore the
-// planner's settings in extra columns, which saves a statement for that.
+// A Carrier is a SELECT without a table that is sent anyway, such as the query for the server's standbys. It can apply
+// or restore the query planner's settings in extra columns, which saves a separate statement for that.
 type Carrier struct {
-	Text               string
-	Setting, restoring [len(PlannerSettings)]string // Text, which also saves and applies, or restores, the settings
-	SettingToEnd       [len(PlannerSettings)]string // Text, which also applies the settings without saving them
+	Text string
+	// Setting is Text with extra columns that save and then apply the planner's settings, and restoring is Text with
+	// columns that restore the saved values. Both are indexed by [Planning].
+	Setting, restoring [len(PlannerSettings)]string
+	// SettingToEnd is Text with extra columns that apply the planner's settings until the transaction ends, without
+	// saving the previous values.
+	SettingToEnd [len(PlannerSettings)]string
 }
 
-// NewCarrier returns the [Carrier] for a SELECT, with its variants for each [Planning].
+// NewCarrier returns the SELECT in text together with its variants, which also apply or restore each set of planner
+// settings in extra columns.
 func NewCarrier(text string) *Carrier {
 	c := &Carrier{Text: text}
 	c.Setting[AnyPlan], c.SettingToEnd[AnyPlan], c.restoring[AnyPlan] = text, text, text
@@ -221,7 +231,8 @@ func isCarrier(s *Statement) bool { return s.Carrier != nil }
 
 func setsSavepoint(s *Statement) bool { return strings.HasPrefix(s.Text, "SAVEPOINT ") }
 
-// PlanningOfAll returns the highest [Planning] that any of the statements needs.
+// PlanningOfAll returns the set of planner settings that covers the needs of all the statements: the highest [Planning]
+// among them.
 func PlanningOfAll(statements []*Statement) (p Planning) {
 	for _, s := range statements {
 		p = max(p, s.Planning)
@@ -229,23 +240,24 @@ func PlanningOfAll(statements []*Statement) (p Planning) {
 	return p
 }
 
-// HasChangedSettings reports whether the server has run the statement with which [WithSettings] applied the settings of
-// p.
+// HasChangedSettings reports whether the server has run the statement, among statements, with which [WithSettings]
+// saves the user's planner settings and applies those of p.
 func HasChangedSettings(statements []*Statement, p Planning) bool {
 	return p != AnyPlan && slices.ContainsFunc(statements, func(s *Statement) bool {
 		return s.Done && strings.HasSuffix(s.Text, PlannerSettings[p].saveAndSet)
 	})
 }
 
-// WithSettings returns the statements of a round trip in a user's transaction, so that the planner's settings of p are
-// applied before the first look-up and restored after the last. It adds statements for that, or changes the texts of
-// those that can do it too.
+// WithSettings returns the statements of a round trip in a user's transaction, extended so that the planner's settings
+// of p are applied before the first statement that looks rows up, and restored after the last. It adds statements for
+// that, or changes the texts of existing ones that can do it on the side.
 func WithSettings(statements []*Statement, p Planning) []*Statement {
 	first := slices.IndexFunc(statements, looksUp)
 	if first < 0 {
 		return statements
 	}
-	if i := slices.IndexFunc(statements, setsSavepoint); i >= 0 { // a rollback to it must bring the user's values back
+	// Restore the settings before a savepoint, so that a rollback to it brings the user's values back.
+	if i := slices.IndexFunc(statements, setsSavepoint); i >= 0 {
 		return slices.Concat(WithSettings(statements[:i], p), statements[i:i+1], WithSettings(statements[i+1:], p))
 	}
 	end := len(statements)

@@ -17,7 +17,7 @@ import (
 //
 // The methods of [Texts] in this file turn the engine's reads and writes into a [Statement], each in the same steps:
 //
-//  1. It reduces each read or write to its [shape], which has all that the SQL text depends on.
+//  1. The method reduces each read or write to its [shape], which has all that the SQL text depends on.
 //  2. It appends the values to the arguments: one for each column of a single row, or an array for each column of
 //     several.
 //  3. It takes the text for those shapes from the cache. texts.go builds a text that is missing, and numbers its
@@ -25,23 +25,23 @@ import (
 //
 // So the number of rows does not change a text, and a connection prepares only a few statements.
 
-// A Statement is SQL text with its arguments. The session that runs it fills in its results.
+// A Statement is SQL text with its arguments. Running it fills in its result fields: Row, Tag and Done.
 type Statement struct {
 	Text  string
 	Args  []any
-	Types []driver.Type // of the columns that it returns; nil: it returns no rows
+	Types []driver.Type // the types of the result columns; nil if the statement returns no rows
 
-	isWrite    bool     // it does nothing but write rows of the library's tables
-	isDeferred bool     // it is a deferred insert
-	Planning   Planning // the planner's settings that it needs: see plans.go
-	restoring  string   // a form of Text that also restores those settings, or ""
-	Carrier    *Carrier // set if the statement can also change the settings for others
+	isWrite    bool     // the statement does nothing but write rows of the library's tables
+	isDeferred bool     // the statement is an optimistic insert from [Texts.DeferredInsert]
+	Planning   Planning // the query planner settings that make the statement use the intended indexes
+	restoring  string   // a form of Text that also restores the user's planner settings, or ""
+	Carrier    *Carrier // forms of Text that also set or restore planner settings for other statements, or nil
 
-	OnRow func(row []any) // is called for each row, if it is not nil
+	OnRow func(row []any) // is called for each result row; may be nil
 
-	Row  []any  // the last row that it has returned
+	Row  []any  // the last row that the statement has returned
 	Tag  string // the server's command tag, if Types is nil
-	Done bool   // the server has run it without an error
+	Done bool   // the server has run the statement without an error
 }
 
 // IsWrite reports whether the statement does nothing but write rows of the library's tables.
@@ -67,9 +67,10 @@ func (s *Statement) Number() int64 {
 	return n
 }
 
-// Find returns one statement that runs all the reads, and adds each row that it returns to the Found of its read.
+// Find returns one SELECT that runs all the reads. When it runs, each result row is added to the Found field of the
+// read that it belongs to.
 func (t *Texts) Find(reads ...*driver.Read) *Statement {
-	shapes := make([]shape, 0, MaxShapes) // stays on the stack
+	shapes := make([]shape, 0, MaxShapes) // a constant capacity keeps the slice on the stack
 	args := make([]any, 0, 2*len(reads))
 	for i, r := range reads {
 		r.Found = driver.Rows{Width: len(r.Shown())}
@@ -98,7 +99,8 @@ func (t *Texts) Find(reads ...*driver.Read) *Statement {
 	}}
 }
 
-// boundsOf returns the upper bounds of a read, from its Until or Below, as one row for each look-up.
+// boundsOf returns the upper bounds of a read's index scans, from r.Until or r.Below, as one row for each key in
+// r.LookUps.
 func boundsOf(r *driver.Read) driver.Rows {
 	bounds := driver.Rows{Width: 1}
 	for _, until := range r.Until {
@@ -110,20 +112,22 @@ func boundsOf(r *driver.Read) driver.Rows {
 	return bounds
 }
 
-// IsBounded reports whether the statement for r applies an upper bound to each look-up, from r.Until or r.Below. A read
-// that waits for locks ignores its bounds, because its look-ups get sorted and would no longer match them.
+// IsBounded reports whether the statement for r ends each index scan at an upper bound, from r.Until or r.Below. A read
+// that waits for locks ignores its bounds, because its keys (r.LookUps) get sorted and would no longer line up with the
+// bounds.
 func IsBounded(r *driver.Read) bool {
 	return (r.Until != nil || r.Below != nil && !slices.Contains(r.Below, "")) && (!r.Lock || r.Skip)
 }
 
-// Write returns one statement that does all the writes. They don't see each other's rows.
+// Write returns one statement that does all the writes. The writes don't see each other's rows.
 func (t *Texts) Write(writes []driver.Write) *Statement {
 	shapes, args := appendWrites(nil, nil, writes)
 	made := t.writes(shapes)
 	return &Statement{Text: made.sql, Args: args, isWrite: true, Planning: made.planning}
 }
 
-// appendWrites appends the shape and the arguments of each write.
+// appendWrites appends, for each write, the description from which its SQL text is built to shapes, and its parameter
+// values to args.
 func appendWrites(shapes []shape, args []any, writes []driver.Write) ([]shape, []any) {
 	shapes = slices.Grow(shapes, len(writes))
 	for _, w := range writes {
@@ -135,16 +139,17 @@ func appendWrites(shapes []shape, args []any, writes []driver.Write) ([]shape, [
 	return shapes, args
 }
 
-// deferredArgs is the initial capacity for the arguments of a deferred or tried insert.
+// deferredArgs is the initial capacity of the argument list in [Texts.DeferredInsert] and [Texts.TriedInsert].
 const deferredArgs = 64
 
 var verdictTypes = []driver.Type{driver.Integer}
 
-// DeferredInsert returns the statement that writes the rows of a deferred insert, and fails with [WrongAssumption] if a
-// cached row has changed. With insert.Unless, it writes nothing for a duplicate, and returns 0 then.
+// DeferredInsert returns the statement for an optimistic insert, which was decided on cached rows without reading them.
+// The statement writes the new rows, and fails with [WrongAssumption] if a cached row has changed. If insert.Unless is
+// set and finds a duplicate, the statement writes nothing and returns 0.
 func (t *Texts) DeferredInsert(insert deferred.Insert) *Statement {
 	st := &Statement{Args: make([]any, 0, deferredArgs), isWrite: true, isDeferred: true}
-	shapes := make([]shape, 0, MaxShapes) // stays on the stack
+	shapes := make([]shape, 0, MaxShapes) // a constant capacity keeps the slice on the stack
 	shapes, st.Args = appendChecks(shapes, st.Args, expected, insert.Assumed.Reads()...)
 	if insert.Unless != nil {
 		st.Args = append(st.Args, insert.Unless.Erased)
@@ -161,10 +166,11 @@ func (t *Texts) DeferredInsert(insert deferred.Insert) *Statement {
 	return st
 }
 
-// TriedInsert returns the statement for [deferred.Comparer.Try]. It writes nothing if a cached row has changed or the
-// first row's key is taken, and returns rows only if it has written.
+// TriedInsert returns the conditional insert for [deferred.Comparer.Try]. The statement writes nothing if a cached row
+// that the insert relies on has changed, or if the first new row's key exists already. It returns rows only if it has
+// written.
 func (t *Texts) TriedInsert(insert deferred.Insert) *Statement {
-	shapes, args := make([]shape, 0, MaxShapes), make([]any, 0, deferredArgs) // the shapes stay on the stack
+	shapes, args := make([]shape, 0, MaxShapes), make([]any, 0, deferredArgs) // shapes stays on the stack
 	if insert.Assumed != nil {
 		shapes, args = appendChecks(shapes, args, expected, insert.Assumed.Reads()...)
 	}
@@ -176,8 +182,9 @@ func (t *Texts) TriedInsert(insert deferred.Insert) *Statement {
 	}
 }
 
-// appendChecks appends a shape with the given role for each read, and as its arguments the row that the read must find,
-// and its look-up.
+// appendChecks adds the reads to an insert's statement as conditions, of the kind that as names. For each read, it
+// appends the description of its SQL to shapes, and to args the row that the read must find and then the key to look
+// up.
 func appendChecks(shapes []shape, args []any, as role, reads ...*driver.Read) ([]shape, []any) {
 	for _, r := range reads {
 		shapes = append(shapes, shape{of: r.Query, scalars: oneRow, top: true, role: as})
@@ -187,23 +194,26 @@ func appendChecks(shapes []shape, args []any, as role, reads ...*driver.Read) ([
 	return shapes, args
 }
 
-// IsDeferredInsert reports whether a statement is from [Texts.DeferredInsert].
+// IsDeferredInsert reports whether s is an optimistic insert from [Texts.DeferredInsert], which fails if a cached row
+// that it relies on has changed.
 func IsDeferredInsert(s *Statement) bool { return s.isDeferred }
 
-// ContendedWait is how long a [contended.Tx] waits for a row lock. Other claims hold one for a few round trips at most.
-// It is well below the server's deadlock_timeout, so that in a deadlock the claim gives up before the server aborts
-// another transaction.
+// ContendedWait is how long a transaction that competes for rows, such as a claim, waits for a row lock. Other claims
+// hold such a lock for a few round trips at most. The wait is well below the server's deadlock_timeout, so that in a
+// deadlock the claim gives up before the server aborts another transaction.
 const ContendedWait = 250 * time.Millisecond
 
 var setContendedWait = setting{"lock_timeout", strconv.FormatInt(ContendedWait.Milliseconds(), 10)}.set()
 
-// EnterQueues is the statement that waits up to $1 milliseconds for each of the advisory locks $2, and then sets the
-// lock timeout for rows to [ContendedWait]. It relies on the server evaluating columns from left to right.
+// EnterQueues is the statement with which competing transactions queue in order of arrival. It waits up to $1
+// milliseconds for each of the advisory locks $2, and then sets the lock timeout for rows to [ContendedWait]. It relies
+// on the server evaluating columns from left to right.
 var EnterQueues = "SELECT pg_catalog.set_config('lock_timeout', $1::text, true), " +
 	"(SELECT pg_catalog.count(pg_catalog.pg_advisory_xact_lock(n)) FROM pg_catalog.unnest($2::bigint[]) n), " + setContendedWait
 
-// LockUnchanged returns the statement that waits for a condition's advisory locks and locks its rows. It fails if a row
-// has changed, or its counter is out of range. queues are the arguments of [EnterQueues].
+// LockUnchanged returns the statement that validates an optimistic transaction: it waits for the advisory locks of c,
+// and locks the rows in c.Rows. The statement fails if a row has changed, or if its counter column is outside the range
+// that c.Rows gives. queues are the lock timeout and the advisory lock keys, as for [EnterQueues].
 func (t *Texts) LockUnchanged(c contended.Condition, queues []any) *Statement {
 	table, counter := c.Counter.Table, c.Counter.Set[0]
 	given := append(table.All(), counter, counter)
@@ -220,8 +230,8 @@ func (t *Texts) LockUnchanged(c contended.Condition, queues []any) *Statement {
 	return &Statement{Text: made.sql, Args: append(appendArgs(queues, table, given, c.Rows, rows), int64(c.Rows.Len()))}
 }
 
-// IncrementIfAbsent returns the statement that fails if c.Absent finds a row, and otherwise adds c.Increments to the
-// counters. Send it after [Texts.LockUnchanged].
+// IncrementIfAbsent returns the statement that fails if the read c.Absent finds a row, and otherwise adds c.Increments
+// to the counter column of their rows. Send it after the statement of [Texts.LockUnchanged], which locks those rows.
 func (t *Texts) IncrementIfAbsent(c contended.Condition) *Statement {
 	shapes := []shape{shapeOf(c.Absent.Query, c.Absent.LookUps)}
 	args := appendArgs(nil, c.Absent.Table, c.Absent.Order(), c.Absent.LookUps, shapes[0])
@@ -239,8 +249,8 @@ func (t *Texts) IncrementIfAbsent(c contended.Condition) *Statement {
 	return &Statement{Text: made.sql, Args: args}
 }
 
-// Guess returns the statement for an optimistic write. If all rows in same are unchanged, it does the writes and
-// returns 1. Otherwise it writes nothing and returns 0.
+// Guess returns the statement for an optimistic write. If all rows listed in same are unchanged in the database, the
+// statement does the writes and returns 1. Otherwise it writes nothing and returns 0.
 func (t *Texts) Guess(same []driver.Same, writes []driver.Write) *Statement {
 	shapes, args := make([]shape, 0, MaxShapes), make([]any, 0, 32)
 	for _, s := range same {
@@ -253,15 +263,17 @@ func (t *Texts) Guess(same []driver.Same, writes []driver.Write) *Statement {
 	return &Statement{Text: made.sql, Args: args, Types: made.types, Planning: made.planning}
 }
 
-// same returns the [sameTable] for s. Equal ones get the same pointer, because the cache of texts uses it as a key.
+// same returns the description of the check that the rows of s are unchanged: their table, whether to lock them, and
+// how many columns to compare. Equal descriptions get the same pointer, because the cache of SQL texts uses it as a
+// key.
 func (t *Texts) same(s driver.Same) *sameTable {
 	table := sameTable{s.Table, s.Lock, cmp.Or(s.Compared, len(s.Table.Columns))}
 	kept, _ := t.made.LoadOrStore(table, &table)
 	return kept.(*sameTable)
 }
 
-// Locking returns a copy of q that locks its rows. Each q always gets the same pointer, because the cache of texts uses
-// it as a key.
+// Locking returns a copy of q that locks its rows. Each q always gets the same pointer, because the cache of SQL texts
+// uses that pointer as a key.
 func (t *Texts) Locking(q *driver.Query) *driver.Query {
 	locked := *q
 	locked.Lock = true
@@ -278,20 +290,20 @@ func (t *Texts) DeleteAll(table *driver.Table, key []any) *Statement {
 // MaxShapes is how many reads or writes one statement can have.
 const MaxShapes = 16
 
-// A shape has everything about one read or write that its SQL text depends on. Shapes are the keys of the cache of
-// texts.
+// A shape has everything about one read or write that its SQL text depends on, and none of its values. Shapes are the
+// keys of the cache of SQL texts.
 type shape struct {
-	of      any       // a *driver.Query, *driver.Change or *driver.Table
+	of      any       // what is read or written: a *driver.Query, *driver.Change or *driver.Table
 	scalars columnSet // the columns whose parameter is one value for all rows; the others are arrays
-	top     bool      // only the first row is wanted
-	bounded bool      // each look-up has one more value: see [driver.Read].Until and Below
-	role    role      // its part in a deferred or tried insert; otherwise 0
+	top     bool      // the query ends with LIMIT 1
+	bounded bool      // each index scan has an upper bound as one more parameter, from the read's Until or Below
+	role    role      // what this read or write does in a conditional insert's statement; 0 in other statements
 
-	increments bool // an update adds to the first column that it sets
+	increments bool // the update adds its value to the first column that it sets, instead of replacing the stored one
 }
 
-// shapeOf returns the shape of a query, a change or a table for the given rows. It decides which columns are sent as
-// arrays, and which as single values.
+// shapeOf returns the description from which the SQL text for a query, a change or a table is built, for the parameter
+// rows r. It decides which columns are sent as arrays, and which as single values.
 func shapeOf(of any, r driver.Rows) shape {
 	s := shape{of: of}
 	c, isChange := of.(*driver.Change)
@@ -299,7 +311,7 @@ func shapeOf(of any, r driver.Rows) shape {
 		s.scalars = oneRow
 	} else if isChange && c.Kind == driver.Update && r.Len() >= manyRows {
 		for column, first := range r.Row(0) {
-			_, varies := first.([]byte) // can't be compared with !=
+			_, varies := first.([]byte) // byte slices can't be compared with !=, so they count as varying
 			for i := column; i < len(r.Values) && !varies; i += r.Width {
 				varies = r.Values[i] != first
 			}
@@ -315,7 +327,8 @@ func shapeOf(of any, r driver.Rows) shape {
 // updates don't, because each set of such columns needs a prepared statement of its own.
 const manyRows = 64
 
-// lookUpColumns returns the columns that a look-up of a query has values for.
+// lookUpColumns returns the index columns for which the query of s takes search values. If the scan has an upper bound,
+// the bounded column is repeated at the end.
 func (s shape) lookUpColumns() []driver.Column {
 	q := s.of.(*driver.Query)
 	columns := columnsOf(q.Table, q.Order()[:q.Equal+q.After])
@@ -328,22 +341,24 @@ func (s shape) lookUpColumns() []driver.Column {
 // A columnSet is a set of column positions, with one bit for each.
 type columnSet uint64
 
-// oneRow is the set of all columns. As shape.scalars, it says that there is a single row, which is sent without arrays.
-// An array would cost the server a function scan in each statement.
+// oneRow is the set of all columns. As shape.scalars, it says that a read or write has a single row of parameters,
+// which is sent without arrays. An array would cost the server a function scan in each statement.
 const oneRow = ^columnSet(0)
 
 func (s columnSet) has(column int) bool { return s&(1<<column) != 0 }
 
-// A role is what a shape does in the statement of a deferred insert.
+// A role says what one read or write does in the statement of a conditional insert: check a cached row, look for a
+// duplicate, or insert.
 type role uint8
 
 const (
 	expected    role = iota + 1 // a query that must find a cached row unchanged
-	unless                      // a query for a duplicate, which cancels the insert; it follows the expected ones
-	conditional                 // an insert that depends on those queries
+	unless                      // a query for a duplicate, which cancels the insert; follows the cached rows' checks
+	conditional                 // an insert that runs only if cached rows are unchanged and no duplicate is found
 )
 
-// appendArgs appends the arguments for rows to args: a single value or an array for each column, as the shape says.
+// appendArgs appends the values of r to args, column by column: a single value for the columns in s.scalars, and an
+// array for each of the others.
 func appendArgs(args []any, t *driver.Table, columns []int, r driver.Rows, s shape) []any {
 	for i, column := range columns {
 		switch c := t.Columns[column]; {
@@ -364,11 +379,12 @@ func appendArgs(args []any, t *driver.Table, columns []int, r driver.Rows, s sha
 	return args
 }
 
-// arrayOf returns a column as an array in text format, because pgx takes much longer to encode a
-// slice. The text never has a NULL, whose meaning depends on the setting array_nulls.
+// arrayOf returns one column of r as a Postgres array literal, because pgx takes much longer to encode a slice. The
+// literal never has a NULL, whose meaning depends on the setting array_nulls. Where one would be needed, arrayOf
+// returns a slice of pointers instead.
 func arrayOf[V any](r driver.Rows, column int, appendValue func([]byte, V) []byte) any {
 	n := r.Len()
-	for column > 0 && n > 0 && r.Row(n - 1)[column] == nil { // unnest fills up shorter arrays with NULL
+	for column > 0 && n > 0 && r.Row(n - 1)[column] == nil { // drop trailing NULLs: unnest pads shorter arrays
 		n--
 	}
 	b := []byte{'{'}
@@ -387,7 +403,7 @@ func arrayOf[V any](r driver.Rows, column int, appendValue func([]byte, V) []byt
 	return string(append(b, '}'))
 }
 
-// optionals returns column i as a slice of pointers, in which nil stands for NULL.
+// optionals returns column i of r as a slice of pointers, in which nil stands for NULL.
 func optionals[V any](r driver.Rows, i int) []*V {
 	all := make([]*V, r.Len())
 	for n := range all {
