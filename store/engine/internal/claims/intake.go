@@ -18,29 +18,30 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A job for an idle worker of the same process needs no claim: it is inserted with that worker's lease. An intake is
-// the store's side of such a worker. For the worker's side, see [jobhost.Intake].
+// A job for an idle worker of the same process needs no claim: the job is inserted with that worker's lease. An intake
+// is the store's record of a worker that accepts such jobs. For the worker's side, see [jobhost.Intake].
 //
 // # Steps
 //
 //  1. A worker's first claim registers its intake ([Claimer.connectIntake]).
-//  2. Package jobs asks for a slot before it inserts a job ([Claimer.Reserve]). It gets one only if the kind had no
-//     limit or pause when its row was last read.
-//  3. That row may have been out of date. So after the commit, one read checks many such jobs ([intake.Check]), and
-//     only then do their handlers start.
+//  2. Package jobs asks for a worker's slot before it inserts a job ([Claimer.Reserve]). It gets one only if the job's
+//     kind had no limit or pause when the kind's row was last read.
+//  3. That row may have been out of date. So after the commit, one read checks the kinds of many such jobs again
+//     ([intake.Check]), and only then do the jobs' handlers start.
 
-// intakes has the workers of one handle that accept jobs as they are recorded. It is safe for concurrent use.
+// intakes lists the workers of one store value to which a job can be leased as it is enqueued, without a claim. It is
+// safe for concurrent use.
 type intakes struct {
-	// mu serialises changes of all. Readers take no lock.
+	// mu serialises changes of the list of workers in the field all. Readers take no lock.
 	mu sync.Mutex
-	// all points to the registered intakes. A change replaces the whole slice.
+	// all points to the list of registered workers. A change replaces the whole slice.
 	all atomic.Pointer[[]*intake]
-	// turn counts the reservations, so that jobs go to the workers round-robin.
+	// turn counts the attempts to reserve a worker for a new job, so that jobs go to the workers round-robin.
 	turn  atomic.Uint32
 	kinds jobqueue.OpenKinds
 }
 
-// list returns the registered intakes. The caller must not change the slice.
+// list returns the workers that are registered to get jobs as they are enqueued. The caller must not change the slice.
 func (all *intakes) list() []*intake {
 	if list := all.all.Load(); list != nil {
 		return *list
@@ -48,7 +49,7 @@ func (all *intakes) list() []*intake {
 	return nil
 }
 
-// change replaces the registered intakes with what edit makes of a copy.
+// change replaces the list of registered workers with the result of edit, which receives a copy of that list.
 func (all *intakes) change(edit func([]*intake) []*intake) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -56,19 +57,19 @@ func (all *intakes) change(edit func([]*intake) []*intake) {
 	all.all.Store(&changed)
 }
 
-// An intake is the store's side of one worker that accepts jobs as they are recorded. It implements
-// [jobhost.IntakeStore].
+// An intake is the store's record of one worker to which a job can be leased as it is enqueued, without a claim. It
+// implements [jobhost.IntakeStore].
 type intake struct {
 	claimer *Claimer
 	worker  jobhost.Receiver[occurrence.Claimed]
 	link    *jobhost.Link
 	claim   occurrence.ClaimOccurrences
-	// defined has the claim's definition of each kind, encoded as in the kind's row.
+	// defined has the worker's definition (the options in its code) of each job kind, encoded as in the kind's row.
 	defined map[string]string
 }
 
-// connectIntake registers the claim's worker for jobs that are leased when they are recorded, unless it is registered
-// already. It returns nil if the worker accepts no such jobs, or the claim runs in a user's transaction.
+// connectIntake registers the claim's worker to get jobs that are leased as they are enqueued, unless the worker is
+// registered already. It returns nil if the worker accepts no such jobs, or the claim runs in a user's transaction.
 func (cl *Claimer) connectIntake(link *jobhost.Link, req occurrence.ClaimOccurrences) jobhost.Intake {
 	worker := jobhost.ReceiverOf[occurrence.Claimed](link)
 	if worker == nil || cl.handle.Joined {
@@ -85,15 +86,15 @@ func (cl *Claimer) connectIntake(link *jobhost.Link, req occurrence.ClaimOccurre
 	return worker
 }
 
-// WakeClaims makes this process's workers in the event store poll at once, whether they are idle or pausing between
-// claims. It implements [jobhost.IntakeStore].
+// WakeClaims makes all workers of this process that use the same event store poll for jobs at once, whether they are
+// idle or pausing between claims. It implements [jobhost.IntakeStore].
 func (in *intake) WakeClaims() {
 	signals := &in.claimer.handle.Shared.Signals
 	signals.Wake(jobqueue.HurryNotice(in.claim.Scope.EventStore))
 	signals.Wake(jobqueue.Notice(in.claim.Scope.EventStore))
 }
 
-// Close unregisters the worker, so that no more jobs are leased to it when they are recorded. It implements
+// Close unregisters the worker, so that no more jobs are leased to it as they are enqueued. It implements
 // [jobhost.IntakeStore].
 func (in *intake) Close() {
 	in.claimer.intakes.change(func(all []*intake) []*intake {
@@ -101,7 +102,7 @@ func (in *intake) Close() {
 	})
 }
 
-// A Slot is a worker's reservation for a job that is being recorded.
+// A Slot is a worker's capacity for one job, reserved for a job that is being enqueued.
 type Slot struct {
 	jobhost.Reservation[occurrence.Claimed]
 	intake *intake
@@ -133,15 +134,15 @@ func (cl *Claimer) Reserve(queue countersign.Scope, kind, id string) (_ Slot, ok
 	return Slot{}, false
 }
 
-// FindOpen returns the cached row of a kind. isOpen reports that the kind had no limit or pause when it was last read,
-// so its jobs can be leased as they are recorded. cl can be nil.
+// FindOpen returns the cached row of a job kind. isOpen reports that the kind had no limit or pause when the row was
+// last read, so its jobs can be leased as they are enqueued. cl can be nil.
 func (cl *Claimer) FindOpen(queue countersign.Scope, kind string) (row schema.QueueTriggerRow, isOpen bool) {
 	row, isOpen = cl.OpenKinds().Find(queue, kind)
 	return row, isOpen && !cl.cache.limits.Of(queue.EventStore).Has(kind)
 }
 
-// OpenKinds returns the cache of the kinds whose jobs can be leased as they are recorded. It returns nil if no worker
-// on the handle accepts such jobs. cl can be nil.
+// OpenKinds returns the cache of the job kinds whose jobs can be leased as they are enqueued. It returns nil if no
+// worker of this Claimer accepts such jobs. cl can be nil.
 func (cl *Claimer) OpenKinds() *jobqueue.OpenKinds {
 	if cl == nil || len(cl.intakes.list()) == 0 {
 		return nil
@@ -150,7 +151,7 @@ func (cl *Claimer) OpenKinds() *jobqueue.OpenKinds {
 }
 
 // takes reports whether a new job of the kind in row can be leased to this worker without a claim: the worker handles
-// the kind, has no newer definition of it, and no limit applies.
+// the kind, the row already has the worker's options for the kind, and no limit applies.
 func (in *intake) takes(queue countersign.Scope, row schema.QueueTriggerRow) bool {
 	isHandled := jobqueue.Covers(in.claim.Scope, queue) && slices.Contains(in.claim.Triggers, row.Trigger)
 	isCompensation := jobqueue.CompensatedKey(row.Key()) != row.Key()
@@ -159,11 +160,12 @@ func (in *intake) takes(queue countersign.Scope, row schema.QueueTriggerRow) boo
 	return isHandled && !isCompensation && len(in.claim.Limits[row.Trigger]) == 0 && jobqueue.IsOpen(row) && isCurrent
 }
 
-// Claim returns the worker's claim request, which has the worker name and the lease duration for the job.
+// Claim returns the claim request of the worker that holds the slot. The request has the worker name and the lease
+// duration for the new job.
 func (s Slot) Claim() occurrence.ClaimOccurrences { return s.intake.claim }
 
-// Fits reports whether the job can still be leased to the slot's worker, given a freshly read row of its kind. It also
-// caches that row.
+// Fits reports whether the job that is being enqueued can still be leased to the reserved worker, given a freshly read
+// row of the job's kind. It also caches that row.
 func (s Slot) Fits(queue countersign.Scope, row schema.QueueTriggerRow) bool {
 	s.intake.claimer.intakes.kinds.Update(queue, row)
 	return s.intake.takes(queue, row)
@@ -176,7 +178,8 @@ func kindOfLeased(j *LeasedJob) schema.QueueTriggerKey {
 	return schema.QueueTriggerKey{Queue: j.Queue, Trigger: j.Job.Trigger}
 }
 
-// The queries with which an intake checks a job's lease, and finds the first waiting job of its kind.
+// The queries with which [intake.Check] reads the lease of a job that was leased as it was enqueued, and finds the
+// first waiting job of the same kind.
 var (
 	leaseOfJob   = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Show("queue_key number trigger_id phase at idempotency_id epoch worker ended_at"))
 	firstWaiting = table.With(jobqueue.DueAfter, table.Show("queue_key number trigger_id phase at priority"))
@@ -184,11 +187,11 @@ var (
 
 var errCheckPanicked = errors.New("engine: the check of leased jobs has panicked")
 
-// Check decides for each job that was leased when it was recorded whether it may start. It implements
+// Check decides for each job that was leased as it was enqueued whether its handler may start. It implements
 // [jobhost.IntakeStore].
 //
-// Call it after the jobs have committed. A limit or a pause that its read does not see was then stored later, and finds
-// these leases as it finds those of any claim.
+// Call it after the jobs have committed. If Check does not see a limit or a pause, that limit or pause was stored
+// later, and treats these leases like those of any earlier claim.
 func (in *intake) Check(ctx context.Context, jobs []*LeasedJob) (verdicts []jobhost.Verdict, err error) {
 	defer in.claimer.panics.Catch() // a panic here is raised by the next claim
 	err = errCheckPanicked          //nolint:wastedassign // it is the result after a panic
@@ -196,8 +199,8 @@ func (in *intake) Check(ctx context.Context, jobs []*LeasedJob) (verdicts []jobh
 	return verdicts, err
 }
 
-// check reads the jobs' rows, their kinds and each kind's first waiting jobs in one round trip, and returns a verdict
-// for each job.
+// check decides for each job that was leased as it was enqueued whether it may start. It reads the jobs' rows, their
+// kinds' rows and each kind's first waiting jobs in one round trip.
 func (in *intake) check(ctx context.Context, jobs []*LeasedJob) ([]jobhost.Verdict, error) {
 	h := in.claimer.handle
 	storeID, err := h.ID.Use(ctx)
@@ -278,13 +281,15 @@ func (in *intake) check(ctx context.Context, jobs []*LeasedJob) ([]jobhost.Verdi
 	return verdicts, nil
 }
 
-// hasFirstLease reports whether row is this job with its first lease, even if the job has been cancelled since.
+// hasFirstLease reports whether row is the job j and still has the lease with which j was inserted, even if the job has
+// been cancelled since.
 func hasFirstLease(j *LeasedJob, row *schema.OccurrenceRow) bool {
 	isSame := row.Trigger == j.Job.Trigger && row.IdempotencyID == j.Job.IdempotencyID && row.Worker == j.Job.Worker
 	return isSame && (row.Phase == schema.Leased && row.Epoch == j.Job.Epoch || row.IsStopping() && row.Epoch == j.Job.Epoch+1)
 }
 
-// A kindState is what [intake.Check] has read about one kind: whether it is still free of limits, and which jobs wait.
+// A kindState is what [intake.Check] has read about one job kind: whether the kind is still free of limits, and which
+// of its jobs wait for a claim.
 type kindState struct {
 	queue   countersign.Scope
 	isOpen  bool

@@ -15,8 +15,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// Every write of jobs uses the same few things: a transaction whose unknown outcome is reported in one way, the
-// notifications that wake workers, and the keys of new queues and jobs.
+// This file has what every write of jobs uses: a transaction that reports an unknown commit outcome in one uniform way,
+// the notifications that wake workers, and the keys of new queues and jobs.
 
 // Change runs body in a transaction of its own, which the driver may retry. If the commit's outcome is unknown, the
 // error is an [occurrence.UnknownOutcomeError] that names op.
@@ -24,9 +24,9 @@ func Change(ctx context.Context, db driver.Driver, op string, body func(ctx cont
 	return txn.RunContended(ctx, db, body, func(err error) error { return &occurrence.UnknownOutcomeError{Op: op, Err: err} })
 }
 
-// AfterCommit turns err into an unknown outcome, for a request that has failed after one of its transactions has
-// committed. No other error tells the caller that something may have been written. In a user's transaction nothing has
-// committed yet, so err stays as it is.
+// AfterCommit wraps err in an [occurrence.UnknownOutcomeError], for a request that has failed after one of its
+// transactions has committed. No other error tells the caller that something may have been written. In a user's
+// transaction nothing has committed yet, so err stays as it is.
 func AfterCommit(h *txn.Handle, op string, err error) error {
 	if h.Joined || errors.Is(err, countersign.ErrUnknownOutcome) {
 		return err
@@ -37,17 +37,18 @@ func AfterCommit(h *txn.Handle, op string, err error) error {
 // Notice returns the name of the notification that wakes the idle workers of an event store.
 func Notice(eventStore string) string { return txn.WorkNotice + eventStore }
 
-// HurryNotice returns the name of the notification that ends the pauses of busy workers. It is sent when a job is due
-// on which others wait: the next one of an order key, a child, a flow that was woken, or one whose caller waits for it.
-// It stays within the process. Other workers poll when their pause ends.
+// HurryNotice returns the name of the notification that makes busy workers end their pause between two claims. It is
+// sent when a job is due that something else waits for: the next job of an order key, a child job, a workflow that was
+// woken, or a job whose caller waits for the result. The notification stays within the process. Workers of other
+// processes poll when their pause ends.
 func HurryNotice(eventStore string) string { return "hurry\x1f" + eventStore }
 
 // CancelNotice returns the name of the notification that tells the workers of an event store that a running job was
 // cancelled.
 func CancelNotice(eventStore string) string { return "cancel\x1f" + eventStore }
 
-// QueueKey returns the key of a scope's queue, given the finished read of its row. If the queue does not exist, the key
-// is new, and the caller must write created to insert it.
+// QueueKey returns the primary key of the queue that scope names, given the finished read of the queue's row. If the
+// queue does not exist, the key is new, and the caller must write created to insert the queue.
 func QueueKey(keyMaker txn.KeyMaker, queue *table.Read[schema.QueueRow], scope countersign.Scope, now time.Time) (key int64, created *table.Write[schema.QueueRow]) {
 	created = table.Insert(schema.QueueTable)
 	if known := queue.Rows(); len(known) > 0 {
@@ -58,13 +59,14 @@ func QueueKey(keyMaker txn.KeyMaker, queue *table.Read[schema.QueueRow], scope c
 	return key, created
 }
 
-// ReplacementRoom is how many job numbers stay free before a job with a unique key. Its replacements take them, from
-// the highest downwards, and so keep its position in the queue. The gap puts the number 8 µs ahead of the time, which
-// is less than it takes to store the job.
+// ReplacementRoom is how many job numbers stay free before a job with a unique key. A job's number is a timestamp that
+// orders its queue. Jobs that replace this job take the free numbers, from the highest downwards, and so keep its
+// position in the queue. The gap puts the number 8 µs ahead of the clock, which is less than it takes to store the job.
 const ReplacementRoom = 1 << 13
 
-// AssignNumber gives a new job a number that is based on now and greater than last, unless it has one from the job that
-// it replaces. It returns the row that maps the job's id to that number.
+// AssignNumber gives a new job its number, the key that orders the jobs of a queue. The number is based on now and
+// greater than last. A job that already has a number, from the job that it replaces, keeps it. AssignNumber returns the
+// row that maps the job's id to the number.
 func AssignNumber(added *queuerules.Item, queue int64, last uint64, now time.Time) schema.IDRow {
 	if added.Number == 0 {
 		added.Number = max(last+1, schema.NumberAt(now))
@@ -75,8 +77,9 @@ func AssignNumber(added *queuerules.Item, queue int64, last uint64, now time.Tim
 	return schema.NewIDRow(queue, added)
 }
 
-// EndWait is [queuerules.DecideWake] for a job whose awaited event has happened. It also writes a job that was already
-// due for a check, to clear the stored reason of its wait.
+// EndWait makes a waiting job due because the event that it waits for has happened, like [queuerules.DecideWake]. If
+// the job was already due, but only to check for that event, the decision still writes the job, to clear the stored
+// reason of its wait.
 func EndWait(i queuerules.Item, now time.Time) (queuerules.Decision, error) {
 	d, err := queuerules.DecideWake(i, now)
 	if err == nil && jobwait.Wait(d.Item.WaitReason).OutlastsDueTime() {

@@ -14,45 +14,48 @@ import (
 // A definition is the options that a program's code gives a job kind. Each claim brings its worker's definitions. The
 // kind's row stores the last definition that was applied, and the settings in effect, which ConfigureTrigger and
 // operators can change too. A claim applies a definition only if it differs from the stored one, and then changes only
-// the settings that the code has changed. For the queues of tenants, see [TenantSettings].
+// the settings that the code has changed. For the settings in a tenant's own queue, see [TenantSettings].
 
-// CountAgain is stored as a kind's upper bound of leases to make the next claim count them. It is more than a kind can
-// have. It also shows that no job was claimed since the kind was configured.
+// CountAgain is stored as the upper bound of leases in a job kind's row, to make the next claim count the actual
+// leases. The value is more leases than a kind can have. It also shows that no job was claimed since the kind was
+// configured.
 const CountAgain = math.MaxInt32 / 2
 
-// RateLimitRemoved is stored in the column "defined" if ConfigureTrigger has removed a kind's rate limit before its
-// first definition. The other columns can't tell that from a limit that was never set. It does not count as a
-// definition.
+// RateLimitRemoved is stored in the column "defined" of a job kind's row if ConfigureTrigger has removed the kind's
+// rate limit before any worker has stored its definition (the options in its code). The other columns can't tell a
+// removed limit from one that was never set. The value does not count as a definition.
 const RateLimitRemoved = `{"NoRateLimit":true}`
 
-// HasDefinition reports whether a definition was ever applied to a kind's row.
+// HasDefinition reports whether a definition (the options that a program's code gives a job kind) was ever applied to
+// the kind's row.
 func HasDefinition(row schema.QueueTriggerRow) bool {
 	defined := row.ProgramDefined()
 	return defined != "" && defined != RateLimitRemoved
 }
 
-// LacksDefinition reports whether a claim must apply its definition of a kind to the kind's row: the row has another
-// definition, or an older release has applied this one.
+// LacksDefinition reports whether a claim must apply its worker's definition of a job kind (the options in its code) to
+// the kind's row. That is so if the row has another definition, or if an older release has applied this one.
 func LacksDefinition(row schema.QueueTriggerRow, req occurrence.ClaimOccurrences) bool {
 	d, ok := req.Definitions[row.Trigger]
 	return ok && !HasApplied(row, schema.EncodeDefinition(d))
 }
 
-// HasApplied reports whether a kind's row is up to date with an encoded definition.
+// HasApplied reports whether a job kind's row is up to date with definition, the encoded options from a program's code.
 func HasApplied(row schema.QueueTriggerRow, definition string) bool {
 	return row.ProgramDefined() == definition && !WasRedefinedByOlder(row)
 }
 
-// WithDefinition returns a kind's row with the definition d applied. An operator's overrides stay, because during a
-// rolling deployment the old and the new definition are applied alternately.
+// WithDefinition returns a job kind's row with d, the options from a program's code, applied. Limits that an operator
+// has overridden stay, because during a rolling deployment the old and the new options are applied alternately.
 func WithDefinition(stored schema.QueueTriggerRow, queue countersign.Scope, d occurrence.Definition, now time.Time) schema.QueueTriggerRow {
 	row := withDefinition(stored, d, IsTenant(queue))
 	row.RateAt = row.Bucket().Fit(now)
 	return row
 }
 
-// WithoutFormerDefault removes [schema.FormerDefaultConcurrency] from a kind's row whose definition has that limit only
-// as a default, as the next claim by the same code would. It returns any other row unchanged.
+// WithoutFormerDefault removes the concurrency limit that older storage formats set by default
+// ([schema.FormerDefaultConcurrency]) from a job kind's row, if the program's code never asked for that limit. The next
+// claim by the same code would do the same. It returns any other row unchanged.
 func WithoutFormerDefault(row schema.QueueTriggerRow) schema.QueueTriggerRow {
 	var stored struct{ LiveLeases *int }
 	if !HasDefinition(row) || json.Unmarshal([]byte(row.Defined), &stored) != nil || stored.LiveLeases != nil {
@@ -72,15 +75,17 @@ func withDefinition(stored schema.QueueTriggerRow, d occurrence.Definition, isTe
 		row = WithTenantSettings(row, TenantSettingsOf(before))
 	case HasDefinition(before):
 		row.Settings = redefined(row.Settings, before.Definition(), d)
-	case row.Leases == CountAgain: // the kind was configured before its first definition arrived
+	// The kind was configured at run time before any worker stored the options from its code.
+	case row.Leases == CountAgain:
 		row.Settings = completed(row.Settings, d, before.Defined == RateLimitRemoved)
-	default: // its jobs have run without a definition, so the options are new in the code
+	default: // the kind's jobs have run without stored options, so those in d are new in the code
 		row.Settings = redefined(row.Settings, occurrence.Definition{}, d)
 	}
 	return row.WithOverrides(stored.Overrides(), stored.Settings)
 }
 
-// completed fills the settings that were not configured with the values of the definition d.
+// completed fills those settings of a job kind that were not configured at run time with the values of d, the options
+// from the program's code.
 func completed(settings occurrence.Settings, d occurrence.Definition, hasNoRateLimit bool) occurrence.Settings {
 	settings.AttemptLimit = cmp.Or(settings.AttemptLimit, d.AttemptLimit)
 	settings.LiveLeases = cmp.Or(settings.LiveLeases, d.LiveLeases, occurrence.Unlimited)
@@ -90,11 +95,11 @@ func completed(settings occurrence.Settings, d occurrence.Definition, hasNoRateL
 	return settings
 }
 
-// redefined returns a kind's settings after its definition has changed from before to after. It applies only the
-// options that have changed, so other configured values stay.
+// redefined returns a job kind's settings after the options in the program's code have changed from before to after. It
+// applies only the options that have changed, so other values that were configured at run time stay.
 func redefined(settings occurrence.Settings, before, after occurrence.Definition) occurrence.Settings {
-	// The default attempt limit is stored as 0, which leaves jobs with an order key without a limit. Spelling the
-	// default out in the code, or no longer doing so, does not replace a configured value.
+	// The default attempt limit is stored as 0, which gives jobs with an order key unlimited attempts. Spelling the
+	// default out in the code, or no longer doing so, does not replace a limit that was configured at run time.
 	isChanged := withDefaultAttempts(after).AttemptLimit != withDefaultAttempts(before).AttemptLimit
 	if isChanged || settings.AttemptLimit == before.AttemptLimit {
 		settings.AttemptLimit = after.AttemptLimit
@@ -106,9 +111,9 @@ func redefined(settings occurrence.Settings, before, after occurrence.Definition
 	return settings
 }
 
-// redefinedConcurrency returns a kind's concurrency limit after its definition has changed from before to after. A
-// configured limit survives a change between the default and the former default, because an upgrade makes that change
-// for unchanged code, and may be rolled back.
+// redefinedConcurrency returns a job kind's concurrency limit after the limit in the program's code has changed from
+// before to after. A limit that was configured at run time survives a change between the default (none) and the default
+// of older releases. An upgrade makes that change for unchanged code, and may be rolled back.
 func redefinedConcurrency(stored, before, after int) int {
 	isDefault := func(limit int) bool { return limit == 0 || limit == schema.FormerDefaultConcurrency }
 	from, to := cmp.Or(before, occurrence.Unlimited), cmp.Or(after, occurrence.Unlimited)
@@ -126,8 +131,8 @@ func withDefaultAttempts(d occurrence.Definition) occurrence.Definition {
 	return d
 }
 
-// WithSettingsOfCode resets a kind's settings to those of its definition, as if no value had ever been configured. The
-// row must have no overrides.
+// WithSettingsOfCode resets a job kind's settings to the stored options from the program's code, as if no value had
+// ever been configured at run time. The row must have no limits that an operator has overridden.
 func WithSettingsOfCode(row schema.QueueTriggerRow) schema.QueueTriggerRow {
 	var code occurrence.Definition
 	if HasDefinition(row) {

@@ -13,27 +13,29 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// Before a poll can look for due jobs, it must know the queues and kinds of its scope: the view. To save that round
-// trip, a process caches the last view of each scope. The cached view only says what to read, and the same round trip
-// checks it: see [ViewCache.ReadSmall].
+// Before a poll can look for due jobs, it must know the queues and job kinds of its scope (one queue, or all queues of
+// an event store). That list is the scope's view. To save the round trip for it, a process caches the last view of each
+// scope. The cached view only says what to read, and the same round trip checks it: see [ViewCache.ReadSmall].
 
 // A View is a snapshot of some queues, and of the rows of their job kinds. It never changes once it was read.
 type View struct {
-	// Scopes has the scope of each queue, by the queue's key.
+	// Scopes names each queue by its event store and namespace. The map's key is the queue's primary key.
 	Scopes   map[int64]countersign.Scope
 	Triggers []schema.QueueTriggerRow
 }
 
-// SmallScope is how many kinds, queues or schedules a scope can have and still be polled by reading each of them, which
-// takes one round trip. Larger scopes are polled through the wake indexes.
+// SmallScope is the most job kinds, queues or schedules that a poll reads one by one, which takes one round trip. With
+// more, it scans the wake indexes instead, which span all kinds or schedules.
 const SmallScope = 32
 
-// IsLarge reports whether the view has more than [SmallScope] queues or kinds.
+// IsLarge reports whether the snapshot has more than [SmallScope] queues or job kinds, too many for a poll to read each
+// of them.
 func (v View) IsLarge() bool {
 	return len(v.Scopes) > SmallScope || len(v.Triggers) > SmallScope
 }
 
-// OnlyQueue returns the key of the scope's queue, or 0 if the scope is an event store.
+// OnlyQueue returns the primary key of the single queue that scope names. It returns 0 if scope stands for all queues
+// of an event store, or if v has no queue.
 func (v View) OnlyQueue(scope countersign.Scope) int64 {
 	if !isEventStore(scope) {
 		for key := range v.Scopes {
@@ -43,15 +45,17 @@ func (v View) OnlyQueue(scope countersign.Scope) int64 {
 	return 0
 }
 
-// Views caches the last [View] of each scope. Claims and the ticks of schedules share it. The zero value is empty.
+// Views caches the last snapshot of the queues and job kinds of each scope that a process polls. The polls for due jobs
+// and for due schedules share it. The zero value is empty.
 type Views struct{ caches PerScope[ViewCache] }
 
-// Of returns the view cache of a scope, and creates it on first use.
+// Of returns the cache for the queues and job kinds of scope, and creates that cache on first use.
 func (v *Views) Of(scope countersign.Scope) *ViewCache {
 	return v.caches.Of(scope, func() *ViewCache { return &ViewCache{scope: scope} })
 }
 
-// A ViewCache has the view of a scope that was read last. It can be outdated: [ViewCache.ReadSmall] checks it.
+// A ViewCache has the queues and job kinds of one scope, as they were read last. They can be outdated:
+// [ViewCache.ReadSmall] checks them.
 type ViewCache struct {
 	scope countersign.Scope
 
@@ -59,11 +63,11 @@ type ViewCache struct {
 	view View
 }
 
-// ReadSmall returns the current queues and kinds of a scope, and runs the caller's reads in the same round trip. add
-// receives the cached view, and returns those reads. If that view turns out to be out of date, ReadSmall calls add with
-// the new one and reads again.
+// ReadSmall returns the current queues and job kinds of the cache's scope, and runs the caller's reads in the same
+// round trip. add receives the cached queues and kinds, and returns those reads. If the cache turns out to be out of
+// date, ReadSmall calls add with the new queues and kinds, and reads again.
 //
-// If the result is large, it is incomplete, and the caller must ignore its own reads.
+// If the result has more than [SmallScope] queues or kinds, it is incomplete, and the caller must ignore its own reads.
 func (c *ViewCache) ReadSmall(ctx context.Context, db driver.Reader, add func(View) []*driver.Read) (View, error) {
 	known := c.Last()
 	if known.IsLarge() && !isEventStore(c.scope) {
@@ -90,11 +94,12 @@ func (c *ViewCache) ReadSmall(ctx context.Context, db driver.Reader, add func(Vi
 			break
 		}
 	}
-	c.keep(known) // safe even if the transaction rolls back, because the next call checks the view
+	// Caching is safe even if the transaction rolls back, because the next call checks the cached queues and kinds.
+	c.keep(known)
 	return known, nil
 }
 
-// Last returns the view that was read last, or an empty one.
+// Last returns the queues and job kinds that were read last, or an empty snapshot before the first read.
 func (c *ViewCache) Last() View {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -107,7 +112,7 @@ func (c *ViewCache) keep(view View) {
 	c.view = view
 }
 
-// hasSameKeys reports whether two views have the same queues and kinds, whatever the kinds' settings are.
+// hasSameKeys reports whether two snapshots have the same queues and job kinds, whatever the kinds' settings are.
 func (v View) hasSameKeys(other View) bool {
 	sameKey := func(a, b schema.QueueTriggerRow) bool { return a.Key() == b.Key() }
 	return maps.Equal(v.Scopes, other.Scopes) && slices.EqualFunc(v.Triggers, other.Triggers, sameKey)
@@ -116,12 +121,14 @@ func (v View) hasSameKeys(other View) bool {
 // isEventStore reports whether a scope stands for all queues of its event store.
 func isEventStore(scope countersign.Scope) bool { return !scope.Application && scope.Namespace == "" }
 
-// Covers reports whether a queue belongs to a scope.
+// Covers reports whether scope includes queue: scope names that very queue, or stands for all queues of its event
+// store.
 func Covers(scope, queue countersign.Scope) bool {
 	return scope == queue || (isEventStore(scope) && scope.EventStore == queue.EventStore)
 }
 
-// FindQueues returns the read for the queues that a scope covers.
+// FindQueues returns the query for the queue that scope names, or for all queues if scope stands for a whole event
+// store.
 func FindQueues(scope countersign.Scope) *table.Read[schema.QueueRow] {
 	if isEventStore(scope) {
 		return table.Find(queuesIn, schema.QueueRow{Scope: scope})
@@ -129,7 +136,8 @@ func FindQueues(scope countersign.Scope) *table.Read[schema.QueueRow] {
 	return table.Find(schema.QueueByScope, schema.QueueRow{Scope: scope})
 }
 
-// ScopesByKey returns the scope of each queue that a read has found, by the queue's key.
+// ScopesByKey returns the scope (event store and namespace) of each queue that a read has found, by the queue's primary
+// key.
 func ScopesByKey(queues *table.Read[schema.QueueRow]) map[int64]countersign.Scope {
 	scopes := map[int64]countersign.Scope{}
 	for row := range queues.Each {
@@ -146,7 +154,8 @@ func findTriggersOf(scopes map[int64]countersign.Scope) *table.Read[schema.Queue
 	return read
 }
 
-// ReadAll reads the complete view of a scope: all kinds of one queue, or of all queues of an event store.
+// ReadAll reads the queues that scope covers, and all their job kinds. scope is one queue, or all queues of an event
+// store.
 func ReadAll(ctx context.Context, db driver.Reader, scope countersign.Scope) (View, error) {
 	queues := FindQueues(scope)
 	if err := db.Read(ctx, &queues.Read); err != nil {
@@ -155,7 +164,7 @@ func ReadAll(ctx context.Context, db driver.Reader, scope countersign.Scope) (Vi
 	return readTriggers(ctx, db, ScopesByKey(queues))
 }
 
-// ReadAllOf is [ReadAll] for several scopes, which can overlap.
+// ReadAllOf reads the queues that any of the wanted scopes covers, and all their job kinds. The scopes can overlap.
 func ReadAllOf(ctx context.Context, db driver.Reader, wanted []countersign.Scope) (View, error) {
 	ofEventStores := table.Find(queuesIn)
 	single := table.Find(schema.QueueByScope)
@@ -182,7 +191,8 @@ func readTriggers(ctx context.Context, db driver.Reader, scopes map[int64]counte
 	return View{scopes, triggers.Rows()}, nil
 }
 
-// ReadView reads a view that has only the kinds with the given keys. It leaves out those that don't exist in the scope.
+// ReadView reads the rows of the job kinds with the given keys, and their queues. It leaves out the kinds that don't
+// exist, or whose queues are outside scope.
 func ReadView(ctx context.Context, db driver.Reader, scope countersign.Scope, keys []schema.QueueTriggerKey) (View, error) {
 	triggers := table.Find(QueueTriggerByID)
 	var queueKeys []int64
@@ -197,7 +207,8 @@ func ReadView(ctx context.Context, db driver.Reader, scope countersign.Scope, ke
 	return ViewOf(scopes, triggers.Rows()), nil
 }
 
-// ViewOf returns a view of the given queues. It deletes the kinds of all other queues from triggers.
+// ViewOf returns a snapshot of the queues in scopes, with those job kinds in triggers that belong to them. It deletes
+// the kinds of all other queues from the slice triggers.
 func ViewOf(scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerRow) View {
 	isOutside := func(row schema.QueueTriggerRow) bool {
 		_, ok := scopes[row.Queue]
@@ -206,8 +217,8 @@ func ViewOf(scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerRo
 	return View{scopes, slices.DeleteFunc(triggers, isOutside)}
 }
 
-// ScopesOf reads the queues with the given keys, and returns the scopes of those that belong to scope. It runs the
-// reads in more in the same round trip, unless keys is empty.
+// ScopesOf reads the queues with the given primary keys, and returns the scope (event store and namespace) of each that
+// lies within scope. It runs the reads in more in the same round trip, unless keys is empty.
 func ScopesOf(ctx context.Context, db driver.Reader, scope countersign.Scope, keys []int64, more ...*driver.Read) (map[int64]countersign.Scope, error) {
 	if len(keys) == 0 {
 		return nil, nil
@@ -224,18 +235,18 @@ func ScopesOf(ctx context.Context, db driver.Reader, scope countersign.Scope, ke
 	return scopes, nil
 }
 
-// MaxScopes is how many scopes a cache holds before it is cleared. It bounds the memory of programs whose scopes keep
-// changing.
+// MaxScopes is for how many scopes (queues or event stores) a cache holds entries before it is cleared. It bounds the
+// memory of programs that keep polling new scopes.
 const MaxScopes = 10_000
 
-// PerScope caches one value for each scope that a process polls. It forgets all values when it reaches [MaxScopes]. It
-// is safe for concurrent use, and the zero value is empty.
+// PerScope caches one value for each scope (a queue, or all queues of an event store) that a process polls. It forgets
+// all values when it reaches [MaxScopes]. It is safe for concurrent use, and the zero value is empty.
 type PerScope[T any] struct {
 	mu     sync.Mutex
 	states map[countersign.Scope]*T
 }
 
-// Of returns the state of a scope, and creates it if there is none.
+// Of returns the cached value for scope. If there is none, it caches and returns the result of create.
 func (s *PerScope[T]) Of(scope countersign.Scope, create func() *T) *T {
 	s.mu.Lock()
 	defer s.mu.Unlock()

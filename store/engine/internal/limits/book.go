@@ -15,43 +15,47 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A Book caches what one search or one transaction has read of the named limits of an event store, so that it reads
-// each row once. It is not safe for concurrent use.
+// A Book caches what one search for due jobs, or one transaction, has read of the named limits of an event store, so
+// that each row is read once. A named limit is a concurrency or rate limit that job kinds can share. A Book is not safe
+// for concurrent use.
 //
-// A reader calls ReadLimits and ReadKeys, and then asks each [Use] how many jobs it allows. A claim calls FindTriggers,
-// ApplyTriggers and Lock instead of ReadLimits, and goes on with Take and Write: see take.go.
+// A caller that takes no locks calls ReadLimits and ReadKeys, and then asks each limit key's [Use] how many jobs may
+// start. A claim calls FindTriggers, ApplyTriggers and Lock instead of ReadLimits, and goes on with Take and Write: see
+// take.go.
 type Book struct {
 	eventStore string
-	hints      *Hints // nil if the book uses no hints
+	hints      *Hints // the process's cache of which limits each job kind has; can be nil
 
-	// isBrief and isEager set Brief and Eager in the book's reads of limits: see [driver.Read].
+	// isBrief makes a read that locks the limits' rows wait only a moment for a lock, and then fail. isEager makes such
+	// a read get its turn even among a stream of writers of the same rows. See [driver.Read].
 	isBrief, isEager bool
 
-	names  map[string][]string // the limit names of each kind that was read
+	names  map[string][]string // the names of each job kind's limits, for the kinds that were read
 	limits map[string]schema.LimitRow
 	uses   map[Key]*Use
 
-	// isLocked reports that the transaction has locked all rows in limits.
+	// isLocked reports that the transaction has locked the row of every named limit in b.limits.
 	isLocked bool
-	// voidable has the locked jobs whose leases have expired. Write voids such a lease if another job has taken its
-	// slot.
+	// voidable has the jobs with expired leases that the transaction has locked. [Book.Write] invalidates such a lease
+	// if another job has taken its place under a limit.
 	voidable map[jobqueue.JobKey]schema.OccurrenceRow
 }
 
-// NewBook returns an empty book for the named limits of an event store.
+// NewBook returns an empty cache for what one search or transaction reads of the named limits of an event store.
 func NewBook(eventStore string) *Book {
 	return &Book{eventStore: eventStore, names: map[string][]string{}, limits: map[string]schema.LimitRow{}, uses: map[Key]*Use{}}
 }
 
-// NewBookWith returns an empty book that uses h to guess which limits to read, and updates h with what it finds.
+// NewBookWith returns an empty cache for what one search or transaction reads of named limits. The cache uses h to
+// guess which limits to read, and updates h with what it finds.
 func NewBookWith(h *Hints, eventStore string) *Book {
 	b := NewBook(eventStore)
 	b.hints = h
 	return b
 }
 
-// FindTriggers returns the read that tells which named limits the given kinds have. It leaves out the kinds that the
-// book has already asked for. Run the read, and pass it to ApplyTriggers.
+// FindTriggers returns the query that tells which named limits the given job kinds have. It leaves out the kinds for
+// which b has already made such a query. Run the query, and pass it to ApplyTriggers.
 func (b *Book) FindTriggers(triggers []string) *table.Read[schema.LimitedTriggerRow] {
 	read := table.Find(TriggerByName)
 	for _, trigger := range triggers {
@@ -64,8 +68,9 @@ func (b *Book) FindTriggers(triggers []string) *table.Read[schema.LimitedTrigger
 	return read
 }
 
-// ApplyTriggers stores the result of the read from FindTriggers in the book and its hints. It reports whether the hints
-// had other limits for these kinds.
+// ApplyTriggers stores which named limits each job kind has, given the finished query from FindTriggers. It also
+// updates the process's cache of those names ([Hints]), and reports whether that cache had other limits for these
+// kinds.
 func (b *Book) ApplyTriggers(read *table.Read[schema.LimitedTriggerRow]) (isNews bool) {
 	for row := range read.Each {
 		b.names[row.Trigger] = row.Limits
@@ -73,8 +78,8 @@ func (b *Book) ApplyTriggers(read *table.Read[schema.LimitedTriggerRow]) (isNews
 	return b.hints.updateKinds(b.eventStore, b.names)
 }
 
-// ReadLimits reads the named limits of the given kinds, without locks. It takes one round trip if the hints are right,
-// and otherwise two.
+// ReadLimits reads the named limits of the given job kinds, without locks. It takes one round trip if the process has
+// cached the right limit names for these kinds, and otherwise two.
 func (b *Book) ReadLimits(ctx context.Context, db driver.Reader, triggers []string) error {
 	kinds := b.FindTriggers(triggers)
 	if kinds.LookUps.Len() == 0 {
@@ -91,15 +96,16 @@ func (b *Book) ReadLimits(ctx context.Context, db driver.Reader, triggers []stri
 	return b.readLimits(ctx, db, LimitByName, b.allNames(), nil)
 }
 
-// Lock locks and reads the named limits of the kinds that ApplyTriggers has stored. With ifFree, it skips limits that
-// another transaction has locked: see HasAllOf. The same round trip reads the keys that each kind's jobs are likely to
-// need, which keysOf returns.
+// Lock locks and reads the rows of the named limits that ApplyTriggers has found for the job kinds. With ifFree, it
+// skips limits that another transaction has locked: see HasAllOf. For per-key limits, the same round trip reads the
+// keys that each kind's jobs are likely to need, which keysOf returns.
 func (b *Book) Lock(ctx context.Context, tx driver.Tx, ifFree bool, keysOf func(kind string) []string) error {
 	return b.findLocks(b.names, ifFree, keysOf).carryOut(ctx, tx)
 }
 
-// FindExpected returns the reads of [Book.Lock] for the limits that the hints expect. So they can run in the same round
-// trip as the read from FindTriggers.
+// FindExpected returns the queries of [Book.Lock] for the named limits that the job kinds had when the process last
+// read them. So the queries can run in the same round trip as the one from FindTriggers, which tells the current
+// limits.
 func (b *Book) FindExpected(ifFree bool, keysOf func(kind string) []string) Pending {
 	expected := map[string][]string{}
 	for kind := range b.names {
@@ -130,8 +136,8 @@ func (b *Book) findLocks(byKind map[string][]string, ifFree bool, keysOf func(ki
 
 func (b *Book) allNames() []string { return slices.Concat(slices.Collect(maps.Values(b.names))...) }
 
-// Pending has reads of limits and keys that the caller runs together with its own, and then passes to the book with
-// Apply. The zero value has none.
+// Pending has queries for named limits and their keys that have not run yet. The caller runs them together with its own
+// queries, and then calls Apply to cache the results. The zero value has no queries.
 type Pending struct {
 	book   *Book
 	limits *table.Read[schema.LimitRow]
@@ -139,8 +145,8 @@ type Pending struct {
 	found  *table.Read[schema.LimitKeyRow]
 }
 
-// findLimits returns the reads for the named limits that the book lacks. They also fetch the given keys, and the only
-// key of each limit that is not per key.
+// findLimits returns the queries for the named limits that b has not read yet. They also fetch the usage of the given
+// limit keys, and of each limit that is not per key and so has a single counter.
 func (b *Book) findLimits(q *table.Query[schema.LimitRow], names []string, keys []Key) Pending {
 	limits := table.Find(q)
 	limits.Brief = b.isBrief
@@ -161,7 +167,7 @@ func (b *Book) findLimits(q *table.Query[schema.LimitRow], names []string, keys 
 	return Pending{b, limits, keys, found}
 }
 
-// Reads returns the pending reads, in the order in which they must run.
+// Reads returns the queries for the limits and for their keys, in the order in which they must run.
 func (p Pending) Reads() []*driver.Read {
 	if p.book == nil {
 		return nil
@@ -169,7 +175,7 @@ func (p Pending) Reads() []*driver.Read {
 	return []*driver.Read{&p.limits.Read, &p.found.Read}
 }
 
-// Apply stores the results of the pending reads in the book. Call it after they have run.
+// Apply caches the named limits and keys that the queries have returned. Call it after the queries have run.
 func (p Pending) Apply() {
 	b := p.book
 	if b == nil {
@@ -198,7 +204,7 @@ func (b *Book) readLimits(ctx context.Context, db driver.Reader, q *table.Query[
 	return b.findLimits(q, names, keys).carryOut(ctx, db, more...)
 }
 
-// findKeys returns the keys that the book has not read yet, and the read that fetches them.
+// findKeys returns those of the given limit keys whose usage b has not read yet, and the query that fetches it.
 func (b *Book) findKeys(keys []Key) ([]Key, *table.Read[schema.LimitKeyRow]) {
 	keys = slices.DeleteFunc(keys, func(k Key) bool { return b.uses[k] != nil })
 	slices.SortFunc(keys, Key.compare)
@@ -210,7 +216,7 @@ func (b *Book) findKeys(keys []Key) ([]Key, *table.Read[schema.LimitKeyRow]) {
 	return keys, read
 }
 
-// addKeys stores the rows of the keys that were read. A key without a row gets an empty [Use].
+// addKeys caches the usage of the limit keys that were read. A key that was asked for but has no row counts as unused.
 func (b *Book) addKeys(asked []Key, found *table.Read[schema.LimitKeyRow]) {
 	for row := range found.Each {
 		if limit, ok := b.limits[row.Limit]; ok {
@@ -224,7 +230,7 @@ func (b *Book) addKeys(asked []Key, found *table.Read[schema.LimitKeyRow]) {
 	}
 }
 
-// IsEmpty reports whether none of the kinds that the book has read has a named limit.
+// IsEmpty reports whether none of the job kinds that b has looked up has a named limit.
 func (b *Book) IsEmpty() bool {
 	for _, names := range b.names {
 		if len(names) > 0 {
@@ -234,13 +240,13 @@ func (b *Book) IsEmpty() bool {
 	return true
 }
 
-// Has reports whether the book has read the limit with the given name.
+// Has reports whether the row of the named limit has been read into b.
 func (b *Book) Has(limit string) bool {
 	_, isRead := b.limits[limit]
 	return isRead
 }
 
-// HasRate reports whether any limit key that the book has read has a rate limit.
+// HasRate reports whether a rate limit applies to any named limit, or key of one, whose usage has been read into b.
 func (b *Book) HasRate() bool {
 	for _, u := range b.uses {
 		if u.Options.RateLimit.Count > 0 {
@@ -250,12 +256,13 @@ func (b *Book) HasRate() bool {
 	return false
 }
 
-// HasAllOf reports whether the book has read every named limit of a kind. It is false if Lock has skipped one.
+// HasAllOf reports whether every named limit of a job kind has been read into b. It is false if Lock has skipped a
+// limit that another transaction had locked.
 func (b *Book) HasAllOf(trigger string) bool {
 	return len(b.LimitsOf(trigger)) == len(b.names[KindOf(trigger)])
 }
 
-// LimitsOf returns the named limits of a kind that the book has read, sorted by name.
+// LimitsOf returns those named limits of a job kind that have been read into b, sorted by name.
 func (b *Book) LimitsOf(trigger string) (limits []schema.LimitRow) {
 	for _, name := range b.names[KindOf(trigger)] {
 		if limit, ok := b.limits[name]; ok {
@@ -265,8 +272,8 @@ func (b *Book) LimitsOf(trigger string) (limits []schema.LimitRow) {
 	return limits
 }
 
-// ReadKeys reads the state of the keys in demand, which says how many jobs may want to start under each. Afterwards, a
-// key's [Use.Room] is exact if it is below that demand.
+// ReadKeys reads the usage of the limit keys in demand, which says how many jobs may want to start under each key.
+// Afterwards, a key's free capacity ([Use.Room]) is exact if it is below that demand.
 func (b *Book) ReadKeys(ctx context.Context, db driver.Reader, demand map[Key]int, now time.Time) error {
 	if missing, found := b.findKeys(slices.Collect(maps.Keys(demand))); len(missing) > 0 {
 		if err := db.Read(ctx, &found.Read); err != nil {
@@ -286,23 +293,26 @@ func (b *Book) ReadKeys(ctx context.Context, db driver.Reader, demand map[Key]in
 	return b.lockEnded(ctx, db, unsure, demand, now)
 }
 
-// Use returns the state of a limit key, or nil if the book has not read it.
+// Use returns the usage of one key of a named limit, which tells how many more jobs may start. It returns nil if the
+// key has not been read.
 func (b *Book) Use(k Key) *Use { return b.uses[k] }
 
-// Hints cache which named limits each kind had when the process last read them. They only say what to read, so wrong
-// hints cost a round trip. They are safe for concurrent use. The zero value is empty, and a nil pointer stays empty.
+// Hints cache which named limits each job kind had when the process last read them. They only say which rows to read,
+// so wrong hints cost just a round trip. They are safe for concurrent use. The zero value is empty, and a nil pointer
+// stays empty.
 type Hints struct {
 	mu   sync.Mutex
 	seen map[string]Seen
 }
 
-// Seen is a snapshot of the [Hints] for one event store. It never changes.
+// Seen is a snapshot of which named limits each job kind of one event store had when the process last read them. It
+// never changes.
 type Seen struct {
-	names    map[string][]string // the limit names of each kind that has any
+	names    map[string][]string // the names of the limits of each job kind that has any
 	isPerKey map[string]bool
 }
 
-// Of returns a snapshot of the hints for an event store.
+// Of returns a snapshot of the cached limit names of an event store's job kinds.
 func (h *Hints) Of(eventStore string) Seen {
 	if h == nil {
 		return Seen{}
@@ -315,8 +325,8 @@ func (h *Hints) Of(eventStore string) Seen {
 // Has reports whether a kind had named limits when it was last read.
 func (s Seen) Has(trigger string) bool { return len(s.names) > 0 && s.names[KindOf(trigger)] != nil }
 
-// NamesOf returns the names of a kind's limits, joined by NUL bytes, so kinds with the same limits get the same string.
-// It is empty for a kind without any.
+// NamesOf returns the names of a job kind's named limits, joined by NUL bytes, so kinds with the same limits get the
+// same string. The string is empty for a kind without named limits.
 func (s Seen) NamesOf(trigger string) string {
 	if s.IsEmpty() {
 		return ""
@@ -327,7 +337,8 @@ func (s Seen) NamesOf(trigger string) string {
 // IsEmpty reports whether no kind had named limits when it was last read.
 func (s Seen) IsEmpty() bool { return len(s.names) == 0 }
 
-// KindsWithoutKeys returns the kinds that had a limit which is not per key, in ascending order.
+// KindsWithoutKeys returns, in ascending order, the job kinds that had a named limit which counts all jobs together
+// rather than per key.
 func (s Seen) KindsWithoutKeys() (kinds []string) {
 	for kind, names := range s.names {
 		if slices.ContainsFunc(names, func(name string) bool { return !s.isPerKey[name] }) {
@@ -338,7 +349,8 @@ func (s Seen) KindsWithoutKeys() (kinds []string) {
 	return kinds
 }
 
-// updateKinds stores the limit names of some kinds in the hints, and reports whether that has changed them.
+// updateKinds caches the names of some job kinds' limits, and reports whether they differ from the names that were
+// cached before.
 func (h *Hints) updateKinds(eventStore string, names map[string][]string) (isNews bool) {
 	if h == nil {
 		return false
@@ -361,7 +373,7 @@ func (h *Hints) updateKinds(eventStore string, names map[string][]string) (isNew
 	return isNews
 }
 
-// updateLimits stores in the hints which of these limits are per key.
+// updateLimits caches which of these named limits count jobs per key.
 func (h *Hints) updateLimits(eventStore string, limits map[string]schema.LimitRow) {
 	if h == nil {
 		return
@@ -378,8 +390,8 @@ func (h *Hints) updateLimits(eventStore string, limits map[string]schema.LimitRo
 	}
 }
 
-// keep stores the hints of an event store. If there are too many event stores, it first forgets all. The caller holds
-// h.mu.
+// keep caches seen as the limit names of an event store's job kinds. If the cache has too many event stores, keep first
+// forgets them all. The caller holds h.mu.
 func (h *Hints) keep(eventStore string, seen Seen) {
 	if len(h.seen) >= jobqueue.MaxScopes {
 		clear(h.seen)

@@ -14,28 +14,29 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// definedQueues is how many queues one step of a [definitionSweep] checks.
+// definedQueues is how many queues one step of a [definitionSweep] checks for job kinds with outdated options.
 const definedQueues = 256
 
-// A definitionSweep applies the definitions that a deployment has changed to the queues that have no due job. Otherwise
-// a queue would get them only with its next job, and that would undo what an operator has configured since the
-// deployment.
+// A definitionSweep applies the definitions (the options that code gives job kinds) that a deployment has changed to
+// the queues that have no due job. Otherwise a queue would get the new options only with its next job, and that would
+// undo what an operator has configured since the deployment.
 //
-// A process makes one round for each set of definitions: at once if its claims find nothing to do, and otherwise with
-// pauses. A round writes only if a definition has changed. The zero value is ready for use.
+// A process makes one pass over all queues for each set of definitions: at once if its claims find no jobs, and
+// otherwise with pauses. A pass writes only if a definition has changed. The zero value is ready for use.
 type definitionSweep struct {
 	pacer Pacer
-	// left has the keys of the queues that the current round has not checked yet.
+	// left has the keys of the queues that the current pass has not yet checked for outdated job kind options.
 	left []int64
 }
 
-// sweepDefinitions applies the request's definitions to the next queues of the scope, if a step of that sweep is due.
-// hasMore reports that an idle caller should run the next step at once.
+// sweepDefinitions applies the worker's definitions (the options in its code) to the job kinds of the next queues, if a
+// step of that pass over all queues is due. hasMore reports that an idle caller should run the next step at once.
 func (j Jobs) sweepDefinitions(ctx context.Context, req occurrence.ClaimOccurrences, isIdle bool) (hasMore bool, err error) {
 	if len(req.Definitions) == 0 || j.Handle.Joined {
 		return false, nil
 	}
-	name, _ := json.Marshal(req.Definitions) // names and numbers can always be encoded
+	// Ignore the error: the definitions have only strings, numbers and booleans, which can always be encoded.
+	name, _ := json.Marshal(req.Definitions)
 	s := j.Progress.definitions.of(string(name))
 	pause, err := s.pacer.Run(definitions, Moment{IsIdle: isIdle}, func() (isRoundOver bool, err error) {
 		if s.left == nil {
@@ -51,15 +52,15 @@ func (j Jobs) sweepDefinitions(ctx context.Context, req occurrence.ClaimOccurren
 		}
 		s.left = s.left[n:]
 		if len(s.left) == 0 {
-			s.left = nil // frees the keys
+			s.left = nil // lets the garbage collector free the queue keys
 		}
 		return s.left == nil, nil
 	})
 	return pause == 0, err
 }
 
-// redefineQueues applies the request's definitions to the kinds in these queues that have an older one. It skips locked
-// kinds, which get their definition with their next job.
+// redefineQueues applies the worker's definitions (the options in its code) to the job kinds in these queues that have
+// other stored options. It skips kinds whose rows are locked, which get the options with their next job.
 func (j Jobs) redefineQueues(ctx context.Context, req occurrence.ClaimOccurrences, queues []int64) error {
 	if len(queues) == 0 {
 		return nil

@@ -13,11 +13,12 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// No goroutine maintains the jobs of a scope. Each poll of a claim offers the tasks a step at three points: before its
-// search, when the search has read the store's time, and after a search that has found nothing. A task whose step is
-// not due returns at once, without a query.
+// No goroutine runs the maintenance tasks for jobs. Instead, each poll of a claim lets the tasks run a step at three
+// points: before its search for due jobs, when the search has read the store's time, and after a search that has found
+// nothing. A task whose step is not due returns at once, without a query.
 
-// Jobs runs the sweeps and repairs for the jobs of one scope. A claim calls it before, during and after its search.
+// Jobs runs the periodic clean-ups and repairs for the jobs of one scope: a queue, or all queues of an event store. A
+// claim calls it before, during and after its search for due jobs.
 type Jobs struct {
 	Handle   *txn.Handle
 	Scope    countersign.Scope
@@ -26,18 +27,22 @@ type Jobs struct {
 	Keys     *KeySweep
 }
 
-// Progress records how far each maintenance task of one scope has come. The zero value is ready for use.
+// Progress records how far each maintenance task has come for the jobs of one queue or event store. The zero value is
+// ready for use.
 type Progress struct {
-	// giveUps has a sweep for missing compensations for each set of kinds that claims ask for.
+	// giveUps has the progress of the scans for quarantined jobs that still lack their compensation, the job that
+	// undoes them. There is one scan for each set of job kinds that claims ask for.
 	giveUps sweeps[giveUpSweep]
-	// definitions has a sweep for each set of definitions that claims bring.
+	// definitions has the progress of the scans that apply changed job kind options to idle queues. There is one scan
+	// for each set of options that workers bring.
 	definitions sweeps[definitionSweep]
 	times       timeSweep
 	clock       timeRepair
 }
 
-// BeforeSearch runs a step of each due task that can't wait until the worker is idle: recording missing compensations,
-// applying changed definitions, and repairing times after a clock jump.
+// BeforeSearch runs a step of each due maintenance task that can't wait until the worker is idle: enqueueing the
+// missing compensations of quarantined jobs, applying changed job kind options, and repairing job times after a clock
+// jump. A claim calls it before it searches for due jobs.
 func (j Jobs) BeforeSearch(ctx context.Context, req occurrence.ClaimOccurrences) error {
 	if _, err := j.sweepGiveUps(ctx, req, false); err != nil {
 		return err
@@ -49,8 +54,8 @@ func (j Jobs) BeforeSearch(ctx context.Context, req occurrence.ClaimOccurrences)
 	return err
 }
 
-// SawTime runs a step of each due task that is paced by the store's clock. The search passes on the time that it has
-// read, so these tasks need no query for it.
+// SawTime runs a step of each due maintenance task that is paced by the store's clock. A claim's search for due jobs
+// passes on the time that it has read, so these tasks need no query for the time.
 func (j Jobs) SawTime(ctx context.Context, now time.Time) error {
 	j.Progress.clock.See(now)
 	if err := j.sweepTimes(ctx, now); err != nil {
@@ -67,8 +72,9 @@ func (j Jobs) SawLaterJob(job schema.OccurrenceRow, now time.Time) {
 	}
 }
 
-// WhenIdle runs a step of each due task after a search has found nothing. It reports whether a task has made jobs due
-// or has more to do. The claim then searches again, because its caller may stop at the first empty result.
+// WhenIdle runs a step of each due maintenance task after a claim has found no due job. It reports whether a task has
+// made jobs due or has more to do. The claim then searches again, because its caller may stop at the first empty
+// result.
 func (j Jobs) WhenIdle(ctx context.Context, req occurrence.ClaimOccurrences) (searchAgain bool, err error) {
 	hasCompensations, err := j.sweepGiveUps(ctx, req, true)
 	if err != nil {
@@ -82,13 +88,14 @@ func (j Jobs) WhenIdle(ctx context.Context, req occurrence.ClaimOccurrences) (se
 	return hasCompensations || hasMoreQueues || hasRepairs, err
 }
 
-// sweeps holds the state of one sweep for each name, and forgets all when there are too many. The zero value is empty.
+// sweeps holds the progress of several periodic scans of one type, each under a name. It forgets all of them when there
+// are too many. The zero value is empty.
 type sweeps[T any] struct {
 	mu     sync.Mutex
 	byName map[string]*T
 }
 
-// of returns the state of the sweep with the given name, and creates it on first use.
+// of returns the progress of the periodic scan with the given name, and creates it on first use.
 func (all *sweeps[T]) of(name string) *T {
 	all.mu.Lock()
 	defer all.mu.Unlock()

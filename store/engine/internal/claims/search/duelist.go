@@ -13,103 +13,115 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// The due list orders kinds as the rule would pick their first jobs, so that a claim needs to read only the first few.
+// The due list orders job kinds as a claim would pick their first jobs, so that a claim needs to read only the first
+// few kinds.
 //
-// It has two levels. Kinds are grouped into lines, and without named limits a [Line] is a whole queue. Lines are sorted
-// by the priority of their best job, and then by their turn: the time since which they have waited. Within a line,
-// kinds are sorted by their first jobs.
+// The list has two levels. Kinds are grouped into lines: a [Line] is the kinds of one queue that have the same named
+// limits, so without named limits it is a whole queue. Lines are sorted by the priority of their best job, and then by
+// their turn: the time since which they have waited. Within a line, kinds are sorted by their first jobs.
 //
-// In a large scope the list outlives a search, and its entries are optimistic: other claims take jobs and turns, which
-// only moves a kind back. So a search probes the first entries, corrects them, and repeats that until the first ones
-// are all correct. What moves a kind forward, such as a new job with a higher priority, comes from the wake index.
+// If there are too many kinds or queues to read them all in each poll, the list outlives a search, and its entries are
+// optimistic: other claims take jobs, which only moves a kind back. So a search reads the first jobs of the first
+// entries, corrects those entries, and repeats that until the first ones are all correct. What moves a kind forward,
+// such as a new job with a higher priority, comes from the wake index, which spans the jobs of all kinds.
 
-// A DueList has the kinds that may have due jobs, in the order in which claims should serve them. It is safe for
+// A DueList has the job kinds that may have due jobs, in the order in which claims should serve them. It is safe for
 // concurrent use, and the zero value is empty.
 type DueList struct {
 	mu sync.Mutex
-	// queues has the lines that have at least one kind, sorted by compareQueues.
+	// queues has the listed kinds in groups, one for each queue and set of named limits. No group is empty, and the
+	// groups are sorted by compareQueues.
 	queues []*listedQueue
 	byKey  map[Line]*listedQueue
 	kinds  map[schema.QueueTriggerKey]ListedKind
-	// lastTurn is the greatest turn that any line has had in this list.
+	// lastTurn is the greatest round-robin position that any group of kinds has had in this list. The group with the
+	// greatest position is served last.
 	lastTurn uint64
 }
 
-// A Line is the kinds of one queue that have the same named limits. Lines are served round-robin, and without named
-// limits a line is a whole queue.
+// A Line identifies a group of job kinds: those of one queue that have the same named limits (limits that kinds can
+// share). Lines are served round-robin, and without named limits a line is a whole queue.
 //
-// With one turn for all its kinds, a queue that keeps getting other jobs would always be the last to ask for a scarce
-// limit, and never get it. Within a line that has limits, the kinds are served round-robin by the same stored turns.
+// If all kinds of a queue shared one round-robin position, a queue that keeps getting other jobs would always be the
+// last to ask for a scarce limit, and never get it. Within a line that has limits, the kinds are served round-robin
+// too, by the positions that are stored in their rows.
 type Line struct {
 	Queue int64
-	// limits has the names of the line's named limits, as [limits.Seen.NamesOf] joins them.
+	// limits has the names of the named limits that the group's kinds have in common, joined by NUL bytes.
 	limits string
 }
 
-// LineOf returns the line to which a kind belongs, given the named limits in seen.
+// LineOf returns the round-robin group of a job kind: its queue, and the named limits that the kind has in seen.
 func LineOf(seen limits.Seen, key schema.QueueTriggerKey) Line {
 	return Line{key.Queue, seen.NamesOf(key.Trigger)}
 }
 
-// Compare orders lines by their queues and limits.
+// Compare orders groups of job kinds by their queue's key, and then by the names of their limits.
 func (l Line) Compare(other Line) int {
 	return cmp.Or(cmp.Compare(l.Queue, other.Queue), cmp.Compare(l.limits, other.limits))
 }
 
-// sharesLimitWith reports whether two lines have a named limit in common.
+// sharesLimitWith reports whether two groups of job kinds are subject to a common named limit.
 func (l Line) sharesLimitWith(other Line) bool {
 	names := strings.Split(other.limits, "\x00")
 	return l.limits != "" && slices.ContainsFunc(strings.Split(l.limits, "\x00"), func(name string) bool { return slices.Contains(names, name) })
 }
 
-// A ListedKind is the entry of one kind in a [DueList].
+// A ListedKind is the entry of one job kind in a [DueList], the sorted list of kinds that may have due jobs.
 type ListedKind struct {
 	Key schema.QueueTriggerKey
-	// Limits has the names of the kind's named limits, as [limits.Seen.NamesOf] joins them.
+	// Limits has the names of the kind's named limits (limits that kinds can share), joined by NUL bytes.
 	Limits string
-	// Head ranks the kind: none of its due jobs comes before Head. Its order key and attempts are not set.
+	// Head is the job by which the kind is sorted: none of the kind's due jobs is picked before Head. Head's order key
+	// and attempts are not set.
 	Head queuerules.Candidate
-	// served is the round-robin turn in the kind's row. It is 0 if that is unknown, or the kind has no named limits.
+	// served says when a claim last served the kind, for the round-robin, as stored in the kind's row. It is 0 if that
+	// is unknown, or the kind has no named limits.
 	served uint64
-	// IsTimed reports that a due job is delayed, requeued, in a key bucket or has lost its lease. The due index does
-	// not have such jobs in the order of their numbers.
+	// IsTimed reports that one of the kind's due jobs is delayed, is requeued, is indexed under its limit key, or has
+	// lost its lease. The index of due jobs does not have such jobs in the order in which they were enqueued.
 	IsTimed bool
 }
 
 func (k ListedKind) line() Line { return Line{k.Key.Queue, k.Limits} }
 
-// waitsSince returns since when the kind has waited, as a job number: since it was last served, or since its first job
-// was recorded or requeued. It orders the kinds of a line.
+// waitsSince returns since when the kind has waited: since a claim last served it, or since its first job was enqueued
+// or requeued, whichever is later. The unit is that of job numbers, which grow with time. Kinds with the same queue and
+// named limits are ordered by it.
 func (k ListedKind) waitsSince() uint64 { return max(k.served, k.Head.Rank, k.Head.Number) }
 
-// compareKinds orders the kinds of a line by their first jobs, and by how long they have waited.
+// compareKinds orders job kinds that have the same queue and named limits: by the priority of their first jobs, then
+// compensations first, and then by how long the kinds have waited.
 func compareKinds(a, b ListedKind) int {
 	a.Head.Rank = a.waitsSince()
 	b.Head.Rank = b.waitsSince()
 	return cmp.Or(a.Head.Compare(b.Head), a.Key.Compare(b.Key))
 }
 
-// A listedQueue has the listed kinds of one [Line]. Most queues have only one line.
+// A listedQueue has the entries of a [DueList] for one group of job kinds: those of one queue that have the same named
+// limits. Most queues have only one group.
 type listedQueue struct {
 	key Line
-	// served is the greatest stored turn that is known among the line's kinds.
+	// served says when a claim last served any kind of the group, as far as is known from the kinds' rows.
 	served uint64
-	// kinds are the line's entries, sorted by compareKinds.
+	// kinds are the entries of the group's job kinds, sorted by compareKinds.
 	kinds []ListedKind
 }
 
-// turn returns since when the line has waited, as a job number: since it was last served, or since its first job was
-// recorded.
+// turn returns since when this group of job kinds has waited: since a claim last served it, or since its first job was
+// enqueued, whichever is later. The unit is that of job numbers, which grow with time.
 func (q *listedQueue) turn() uint64 { return max(q.served, q.kinds[0].waitsSince()) }
 
 func (q *listedQueue) priority() int { return q.kinds[0].Head.Priority }
 
-// compareQueues orders lines by their highest priority, and then by how long they have waited.
+// compareQueues orders groups of job kinds by the highest priority of their jobs, and then by how long they have
+// waited.
 func compareQueues(a, b *listedQueue) int {
 	return cmp.Or(cmp.Compare(b.priority(), a.priority()), cmp.Compare(a.turn(), b.turn()), a.key.Compare(b.key))
 }
 
-// Set adds a kind to the list, or replaces its entry. served is the round-robin turn in the kind's row.
+// Set adds a job kind to the list, or replaces the kind's entry. served says when a claim last served the kind, as
+// stored in the kind's row for the round-robin.
 func (l *DueList) Set(k ListedKind, served uint64) {
 	if k.Limits != "" {
 		k.served = served
@@ -119,7 +131,8 @@ func (l *DueList) Set(k ListedKind, served uint64) {
 	l.setLocked(k)
 }
 
-// offer adds a kind to the list. If the kind is listed already, offer replaces its entry only if that moves it forward.
+// offer adds a job kind to the list. If the kind is listed already, offer replaces its entry only if k sorts before
+// that entry.
 func (l *DueList) offer(k ListedKind) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -141,8 +154,8 @@ func (l *DueList) remove(key schema.QueueTriggerKey) (ListedKind, bool) {
 	return old, ok
 }
 
-// MoveBack moves a line back in the round-robin, because one of its kinds was served at turn. It leaves a line alone
-// that is not listed, or was served later.
+// MoveBack moves a group of job kinds, usually a whole queue, back in the round-robin order, because a claim has served
+// one of its kinds at the time turn. It does nothing if the group is not listed, or was served later.
 func (l *DueList) MoveBack(queue Line, turn uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -152,7 +165,8 @@ func (l *DueList) MoveBack(queue Line, turn uint64) {
 	}
 }
 
-// setLocked adds or replaces a kind's entry, and moves it if its line has changed. The caller holds l.mu.
+// setLocked adds or replaces a job kind's entry. If the kind's named limits have changed, it moves the entry to the
+// group of kinds with the new limits. The caller holds l.mu.
 func (l *DueList) setLocked(k ListedKind) {
 	if old, ok := l.kinds[k.Key]; ok && old.line() != k.line() {
 		l.change(old.line(), func(q *listedQueue) { l.unlist(q, k.Key) })
@@ -165,8 +179,8 @@ func (l *DueList) setLocked(k ListedKind) {
 	})
 }
 
-// change calls edit for a line, and keeps the lines sorted. It creates a missing line first, and drops the line if edit
-// leaves it empty. The caller holds l.mu.
+// change calls edit for the group of job kinds that have the queue and the named limits in key, and keeps the list's
+// groups sorted. It creates a missing group first, and drops the group if edit leaves it empty. The caller holds l.mu.
 func (l *DueList) change(key Line, edit func(*listedQueue)) {
 	q := l.byKey[key]
 	if q == nil {
@@ -186,8 +200,8 @@ func (l *DueList) change(key Line, edit func(*listedQueue)) {
 	l.lastTurn = max(l.lastTurn, q.turn())
 }
 
-// unlist removes a kind from the line q, if the kind is listed. Call it only from the edit function of
-// [DueList.change].
+// unlist removes a job kind from the list and from its group q, if the kind is listed. Call it only from the edit
+// function of [DueList.change].
 func (l *DueList) unlist(q *listedQueue, key schema.QueueTriggerKey) {
 	if old, ok := l.kinds[key]; ok {
 		i, _ := slices.BinarySearchFunc(q.kinds, old, compareKinds)
@@ -202,7 +216,7 @@ func (l *DueList) len() int {
 	return len(l.kinds)
 }
 
-// queueKeys returns the keys of the queues that have listed kinds, in ascending order.
+// queueKeys returns the keys of the queues that have a job kind in the list, in ascending order.
 func (l *DueList) queueKeys() (keys []int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -213,32 +227,37 @@ func (l *DueList) queueKeys() (keys []int64) {
 	return slices.Compact(keys)
 }
 
-// A RankedKind is an entry of a [DueList], together with the round-robin position of its line.
+// A RankedKind is a job kind that may have due jobs, together with its position in the round-robin among queues and
+// kinds.
 type RankedKind struct {
 	ListedKind
 	Standing
-	// round is how many kinds of the same line and priority come before this one.
+	// round is how many kinds with the same queue, named limits and priority are served before this one.
 	round int
 }
 
-// A Standing is the round-robin position of a kind and its line. A claim needs it to pick fairly, and to know whether
-// it must store a new turn.
+// A Standing is the round-robin position of a job kind and of its line, the kinds that have the same queue and named
+// limits. A claim needs it to pick jobs fairly, and to know whether it must store a new position in the kind's row.
 type Standing struct {
-	// LineTurn says since when the line has waited, as a job number.
+	// LineTurn says since when the kind's group (the kinds with the same queue and named limits) has waited for a
+	// claim. The unit is that of job numbers, which grow with time.
 	LineTurn uint64
-	// LastTurn is the greatest turn of any line in the list.
+	// LastTurn is the greatest round-robin position of any group of kinds with due jobs. A claim assigns a greater one
+	// to send a group to the back.
 	LastTurn uint64
-	// RivalLine is the highest priority of any other line, or math.MinInt if there is none.
+	// RivalLine is the highest priority of a due job in another queue, or of a kind with other named limits. It is
+	// math.MinInt if there is no such job.
 	RivalLine int
 
-	// KindTurn says since when the kind has waited. It is 0 unless another kind of its line waits for the same named
-	// limits.
+	// KindTurn says since when the kind has waited for a claim, in the unit of LineTurn. It is 0 unless another kind of
+	// the same queue waits for the same named limits.
 	KindTurn uint64
-	// RivalKind is the highest priority of another kind that waits for the same named limits, or math.MinInt.
+	// RivalKind is the highest job priority of another kind in the same queue that waits for the same named limits, or
+	// math.MinInt if there is no such kind.
 	RivalKind int
 
-	// LinesRotate reports that several queues wait, or several kinds for one named limit. Only then do claims store
-	// turns.
+	// LinesRotate reports that several queues have due jobs, or that several kinds wait for one named limit. Only then
+	// do claims store round-robin positions in the kinds' rows.
 	LinesRotate bool
 }
 
@@ -253,8 +272,8 @@ func (l *DueList) first(n int) (ranked []RankedKind) {
 	return firstOf(ranked, n)
 }
 
-// rank appends the first n kinds of the line l.queues[index] to ranked, each with its [Standing]. The caller holds
-// l.mu.
+// rank appends the first n job kinds of the group l.queues[index] to ranked, each with its round-robin position. The
+// caller holds l.mu.
 func (l *DueList) rank(ranked []RankedKind, index, n int) []RankedKind {
 	q := l.queues[index]
 	s := Standing{LineTurn: q.turn(), LastTurn: l.lastTurn, RivalLine: math.MinInt, RivalKind: math.MinInt, LinesRotate: l.rotates()}
@@ -280,7 +299,8 @@ func (l *DueList) rank(ranked []RankedKind, index, n int) []RankedKind {
 	return ranked
 }
 
-// firstOf sorts the kinds of several lines by priority and round-robin among the lines, and returns the first n.
+// firstOf sorts job kinds by the priority of their first jobs, and within a priority round-robin among their groups
+// (the kinds with the same queue and named limits). It returns the first n kinds.
 func firstOf(ranked []RankedKind, n int) []RankedKind {
 	slices.SortStableFunc(ranked, func(a, b RankedKind) int {
 		return cmp.Or(cmp.Compare(b.Head.Priority, a.Head.Priority), cmp.Compare(a.round, b.round), cmp.Compare(a.LineTurn, b.LineTurn))
@@ -288,7 +308,8 @@ func firstOf(ranked []RankedKind, n int) []RankedKind {
 	return ranked[:min(n, len(ranked))]
 }
 
-// rotates reports whether several queues wait, or several kinds for one named limit. The caller holds mu.
+// rotates reports whether claims must serve the listed kinds round-robin: several queues have due jobs, or several
+// kinds wait for one named limit. The caller holds l.mu.
 func (l *DueList) rotates() bool {
 	for i, q := range l.queues {
 		_, hasRival := q.rivalOf(q.kinds[0])
@@ -302,8 +323,8 @@ func (l *DueList) rotates() bool {
 	return false
 }
 
-// rivalOf returns the first other kind in the line that competes with k for the line's named limits. A kind and its
-// compensations don't compete.
+// rivalOf returns the first other job kind in the group q that competes with k for the group's named limits. A kind
+// does not compete with the kind that undoes its failed jobs.
 func (q *listedQueue) rivalOf(k ListedKind) (rival ListedKind, ok bool) {
 	if q.key.limits == "" {
 		return rival, false

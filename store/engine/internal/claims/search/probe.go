@@ -17,69 +17,81 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A probe tells whether kinds are worth a transaction. It takes no locks, and reads one job in each section of a kind,
-// however long the backlog is.
+// A probe is the read that tells whether job kinds have due jobs, and so are worth a claim's transaction. It takes no
+// locks. However long the backlog is, it reads one job in each section of the due index: a kind's requeued, ready,
+// delayed and leased jobs.
 //
 // # Steps
 //
 //  1. Read each kind's first ready, delayed and leased job ([Search.newProbe]). If a kind may be at its concurrency
 //     limit, read its leases too.
-//  2. If the first ready job is a requeued one, read the first ready job behind those ([completeHeads]).
-//  3. List the kinds that have a due job and room for it, and find when the next job becomes due ([Search.applyProbe]).
-//  4. Record how long the probe took. If probes have become slow, later ones may start at [LowerBounds]: see
-//     shortcut.go.
+//  2. If the first ready job is a requeued one, also read the first ready job behind the requeued ones
+//     ([completeHeads]).
+//  3. List the kinds that have a due job which their limits let start, and find when the next job becomes due
+//     ([Search.applyProbe]).
+//  4. Record how long the probe took. If deleted index entries have made probes slow, later ones may start behind those
+//     entries, at [LowerBounds]: see shortcut.go.
 
-// A DueKind is a job kind in one queue that had a due job when it was probed.
+// A DueKind is a job kind in one queue that had a due job when a search read its first jobs.
 type DueKind struct {
 	schema.QueueTriggerRow
 	// Scope names the kind's queue.
 	Scope countersign.Scope
-	// Sections are the sections of the due index in which a claim looks for this kind's jobs.
+	// Sections are the ranges of the index of due jobs (requeued, ready, delayed or leased) in which a claim looks for
+	// this kind's jobs.
 	Sections []schema.Section
-	// Bounds say where a claim starts to read in each section. They are nil unless the probe took a shortcut.
+	// Bounds say where a claim starts to read in each range of the index of due jobs, to skip deleted entries. They are
+	// nil unless the search has started its own reads there.
 	Bounds LowerBounds
 
-	// firstReady and firstRequeued are the first due jobs of their sections, or zero if there is none.
+	// firstReady and firstRequeued are the kind's first ready job and its first requeued job. Each is zero if no such
+	// job is due.
 	firstReady    schema.OccurrenceRow
 	firstRequeued schema.OccurrenceRow
 	// firstTimed has the first delayed job and the first leased job, if they are due.
 	firstTimed []schema.OccurrenceRow
-	// mayQuarantine reports that a job may have used up its attempts, so a claim has work even if the limits are full.
+	// mayQuarantine reports that a due job may have used up its attempts. A claim must then quarantine that job, even
+	// if the kind's limits are full.
 	mayQuarantine bool
-	// Scan has the kind's next limit keys with room. It is nil unless the kind has jobs in key buckets, or a limit per
-	// key.
+	// Scan has the next keys of the kind's per-key limits that let a job start. It is nil unless the kind has a per-key
+	// limit, or jobs that are indexed under their limit keys.
 	Scan *KeyScan
 
-	// Standing is the round-robin position of the kind's queue. It is zero until the kind is in a batch.
+	// Standing is the round-robin position of the kind and its queue. It is zero until the search has put the kind into
+	// a batch for a claim.
 	Standing
 }
 
-// A probe has the reads that tell whether some kinds have due jobs, and room for them.
+// A probe has the queries that tell whether some job kinds have due jobs, and whether their concurrency limits let one
+// start.
 type probe struct {
 	// heads finds each kind's first ready, delayed and leased job.
 	heads *table.Read[schema.OccurrenceRow]
 	// leases finds the newest leases of the kinds that may be at their concurrency limit.
 	leases *table.Read[schema.OccurrenceRow]
 
-	// shortcut has the positions at which the reads start. It is zero for a full probe.
+	// shortcut has the index positions at which the queries start, to skip deleted entries. It is zero if they start at
+	// the beginning.
 	shortcut shortcut
 }
 
 // latestLeases finds the leases of a kind, beginning with those that end last.
 var latestLeases = table.With(jobqueue.DueIndex, table.Reversed, table.Show("queue_key number trigger_id phase at"))
 
-// firstInPhase finds the jobs of a kind and phase behind a position in the due index, with the columns that a probe
-// needs.
+// firstInPhase finds a kind's jobs in one phase (ready, delayed or leased) behind a position in the index of due jobs.
+// It returns only the columns that a search needs.
 var firstInPhase = table.With(jobqueue.DueAfter, table.Show("queue_key number trigger_id phase at attempt priority acts event_store wake_at limit_key due_at order_key"))
 
-// newProbe returns the reads that probe those kinds of view that the request asks for.
+// newProbe returns the queries that tell which job kinds have due jobs. They cover the kinds in view that the worker's
+// request asks for.
 func (s *Search) newProbe(view jobqueue.View, sc shortcut) probe {
 	wanted := slices.DeleteFunc(slices.Clone(view.Triggers), func(k schema.QueueTriggerRow) bool {
 		return !WantsKind(s.request, k.Trigger)
 	})
 	p := probe{heads: findHeads(wanted, sc), leases: table.Find(latestLeases), shortcut: sc}
 	for _, k := range wanted {
-		// Count the leases of a kind that may be full, so that a polling worker needs no transaction to learn that.
+		// Count the leases of a kind that may be at its concurrency limit, so that a polling worker needs no
+		// transaction to learn that.
 		limit := queuerules.WithDefaults(k.Settings).LiveLeases
 		if s.request.Wait > 0 && k.Leases >= limit && !k.IsUnlimited() && sc.bounds == nil {
 			p.leases.Limit = max(p.leases.Limit, limit)
@@ -89,8 +101,8 @@ func (s *Search) newProbe(view jobqueue.View, sc shortcut) probe {
 	return p
 }
 
-// WantsKind reports whether a claim asks for the jobs of a kind. A request that names no kinds asks for all except
-// flows.
+// WantsKind reports whether a claim asks for the jobs of a kind. A request that names no kinds asks for all kinds
+// except those of flows (workflows).
 func WantsKind(req occurrence.ClaimOccurrences, kind string) bool {
 	if len(req.Triggers) == 0 {
 		return !jobstep.IsFlow(kind) // only its own handler can run a flow
@@ -106,8 +118,8 @@ func findHeads(kinds []schema.QueueTriggerRow, sc shortcut) *table.Read[schema.O
 		bounds := sc.bounds[k.Key()]
 		heads.Add(bounds.LookUp(k, bounds.firstSection()))
 		heads.Add(bounds.LookUp(k, schema.DelayedSection))
-		// Only a full probe looks for expired leases, because finished jobs leave deleted entries among the live
-		// leases, which no bound can skip.
+		// Look for expired leases only in a read without cached start positions. Finished jobs leave deleted index
+		// entries among the live leases, and no start position can skip those.
 		if bounds == nil {
 			heads.Add(bounds.LookUp(k, schema.LeasedSection))
 		}
@@ -115,8 +127,9 @@ func findHeads(kinds []schema.QueueTriggerRow, sc shortcut) *table.Read[schema.O
 	return heads
 }
 
-// completeHeads returns the first job of each section, given the finished read of findHeads. Requeued jobs hide the
-// other ready ones from that read, so kinds that have any need a second read.
+// completeHeads returns each kind's first requeued, ready, delayed and leased job, given the finished read of
+// findHeads. Requeued jobs sort before the other ready jobs and hide them from that read, so kinds with requeued jobs
+// need a second read.
 func completeHeads(ctx context.Context, db driver.Reader, found *table.Read[schema.OccurrenceRow], sc shortcut) ([]schema.OccurrenceRow, error) {
 	heads := found.Rows()
 	hidden := table.Find(firstInPhase)
@@ -134,8 +147,9 @@ func completeHeads(ctx context.Context, db driver.Reader, found *table.Read[sche
 	return append(heads, hidden.Rows()...), err
 }
 
-// applyProbe updates the list of due kinds from a probe's results. It lists the kinds that are worth a transaction, and
-// sets aside those that are full or paused. It also lowers s.Next to the time until the next job is due.
+// applyProbe updates the list of due kinds from found, the first jobs of each kind. It lists the kinds that are worth a
+// claim's transaction, and leaves out those that are paused or at their limits. It also lowers s.Next to the time until
+// the next job is due.
 func (s *Search) applyProbe(view jobqueue.View, p probe, found []schema.OccurrenceRow, now time.Time) {
 	entries := map[schema.QueueTriggerKey]ListedKind{}
 	heads := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
@@ -164,7 +178,9 @@ func (s *Search) applyProbe(view jobqueue.View, p probe, found []schema.Occurren
 		if heads[key] == nil {
 			continue
 		}
-		if timer, ok := s.timers[key]; ok && entries[key].IsTimed { // the earliest job need not have the highest priority
+		// Also consider the best due job that an index scan has shown, because the earliest delayed job need not have
+		// the highest priority.
+		if timer, ok := s.timers[key]; ok && entries[key].IsTimed {
 			keepFirst(entries, timer)
 		}
 		due := &DueKind{QueueTriggerRow: k, Scope: view.Scopes[k.Queue], Bounds: p.shortcut.bounds[key]}
@@ -174,10 +190,11 @@ func (s *Search) applyProbe(view jobqueue.View, p probe, found []schema.Occurren
 			s.Next = min(s.Next, untilToken)
 		}
 		lane := queuerules.Lane{Settings: SettingsOf(k), Live: live[key], Tokens: tokens}
-		// Even a full kind can have a job to quarantine, after a lease has expired or the attempt limit was lowered.
+		// Even a kind at its limit can have a job to quarantine, after a lease has expired or the attempt limit was
+		// lowered.
 		due.mayQuarantine = attempts[key] >= lane.Settings.AttemptLimit || slices.Contains(due.Sections, schema.LeasedSection)
 		mayQuarantine := (due.mayQuarantine || k.Leases == jobqueue.CountAgain) && lane.Settings.Paused.At.IsZero()
-		// A full kind also stays if the claim brings a new definition, which can raise its limits.
+		// A kind at its limit is also listed if the worker brings new options for the kind, which can raise that limit.
 		if s.ignoresLimits || lane.HasRoom() || mayQuarantine || jobqueue.LacksDefinition(k, s.request) {
 			s.probed[key] = due
 			s.list.Set(entries[key], k.Turn)
@@ -192,7 +209,7 @@ func (s *Search) applyProbe(view jobqueue.View, p probe, found []schema.Occurren
 	s.applyTurns(view.Triggers)
 }
 
-// entryOf returns the due list's entry for a kind whose first due job is job.
+// entryOf returns the entry in the list of due kinds for a kind whose first due job is job.
 func (s *Search) entryOf(job schema.OccurrenceRow) ListedKind {
 	key := job.QueueTrigger()
 	head := queuerules.Candidate{Number: job.Number, Rank: job.RequeuedRank(), Priority: job.Priority}
@@ -207,7 +224,8 @@ func Compensates(req occurrence.ClaimOccurrences, key schema.QueueTriggerKey) bo
 	return compensated != key && req.Definitions[compensated.Trigger].GivesUp
 }
 
-// keepFirst adds k to entries. If its kind already has an entry, the job that would be picked first stays as the head.
+// keepFirst adds k to entries. If k's job kind already has an entry, the merged entry's Head is whichever of the two
+// jobs a claim would pick first.
 func keepFirst(entries map[schema.QueueTriggerKey]ListedKind, k ListedKind) {
 	if old, ok := entries[k.Key]; ok {
 		k.IsTimed = k.IsTimed || old.IsTimed
@@ -218,8 +236,8 @@ func keepFirst(entries map[schema.QueueTriggerKey]ListedKind, k ListedKind) {
 	entries[k.Key] = k
 }
 
-// SettingsOf returns the limits that a claim applies to a kind, with their defaults. A flow has no attempt limit,
-// because it is never quarantined: its worker holds a flow that keeps crashing.
+// SettingsOf returns the limits that a claim applies to a job kind, with their defaults. A flow (a workflow) has no
+// attempt limit, because it is never quarantined: instead, its worker puts a flow that keeps crashing on hold.
 func SettingsOf(k schema.QueueTriggerRow) occurrence.Settings {
 	settings := queuerules.WithDefaults(k.Settings)
 	if jobstep.IsFlow(k.Trigger) {
@@ -228,8 +246,8 @@ func SettingsOf(k schema.QueueTriggerRow) occurrence.Settings {
 	return settings
 }
 
-// applyTurns moves queues back in the list to the round-robin turns that these kinds' rows have stored. It ignores the
-// kinds that the request does not ask for.
+// applyTurns moves queues back in the list of due kinds, to the round-robin positions that earlier claims have stored
+// in these kinds' rows. It ignores the kinds that the worker's request does not ask for.
 func (s *Search) applyTurns(kinds []schema.QueueTriggerRow) {
 	for _, k := range kinds {
 		if k.Turn > 0 && WantsKind(s.request, k.Trigger) {
@@ -238,7 +256,8 @@ func (s *Search) applyTurns(kinds []schema.QueueTriggerRow) {
 	}
 }
 
-// setHeads stores the first due job of each section, and adds those sections to the ones that a claim reads.
+// setHeads stores the kind's first due requeued, ready, delayed and leased jobs. It adds the index section of each to
+// the sections that a claim reads.
 func (k *DueKind) setHeads(heads []schema.OccurrenceRow) {
 	for _, head := range heads {
 		k.AddSections(head.Section())
@@ -250,43 +269,47 @@ func (k *DueKind) setHeads(heads []schema.OccurrenceRow) {
 		default:
 			k.firstTimed = append(k.firstTimed, head)
 		}
-		if head.Phase == schema.Delayed { // another claim can move it to the ready jobs
+		// Another claim can move a due delayed job to the ready jobs, so read that section too.
+		if head.Phase == schema.Delayed {
 			head.SetReady(k.Scope.EventStore, false)
 			k.AddSections(head.Section())
 		}
 	}
 }
 
-// Heads returns the first due job of each section, as the probe has found them.
+// Heads returns the kind's first requeued, ready, delayed and leased job, as the search has read them. It leaves out
+// those that were not due.
 func (k *DueKind) Heads() []schema.OccurrenceRow {
 	heads := append([]schema.OccurrenceRow{k.firstRequeued, k.firstReady}, k.firstTimed...)
 	return slices.DeleteFunc(heads, func(job schema.OccurrenceRow) bool { return job.Number == 0 })
 }
 
-// AddSections adds to the sections that a claim reads. It allocates a new slice, so copies of the DueKind don't change.
+// AddSections adds ranges of the index of due jobs to those in which a claim looks for this kind's jobs. It allocates a
+// new slice, so copies of the DueKind don't change.
 func (k *DueKind) AddSections(more ...schema.Section) {
 	k.Sections = slices.Concat(k.Sections, more)
 	slices.Sort(k.Sections)
 	k.Sections = slices.Compact(k.Sections)
 }
 
-// dropSection removes one of the sections that a claim reads. Copies of the DueKind don't change.
+// dropSection removes one of the index ranges in which a claim looks for this kind's jobs. Copies of the DueKind don't
+// change.
 func (k *DueKind) dropSection(section schema.Section) {
 	k.Sections = slices.DeleteFunc(slices.Clone(k.Sections), func(s schema.Section) bool { return s == section })
 }
 
-// A duePosition is a position in one phase of the due index.
+// A duePosition is a position in the index of due jobs, among one kind's ready, delayed or leased jobs.
 type duePosition struct {
 	At     int64
 	number uint64
 }
 
-// LowerBounds have the position in each section of a kind behind which reads start. A section without a bound is read
-// from its beginning.
+// LowerBounds have, for each section of a kind's index of due jobs (requeued, ready, delayed or leased), the position
+// behind which reads start, to skip deleted entries. A section without a bound is read from its beginning.
 type LowerBounds map[schema.Section]duePosition
 
-// LookUp returns the index key from which to read a section of a kind: its lower bound, or else the start of the
-// section.
+// LookUp returns the index key from which to read a kind's jobs in one section of the index of due jobs: the section's
+// lower bound, or else its start.
 func (b LowerBounds) LookUp(k schema.QueueTriggerRow, section schema.Section) schema.OccurrenceRow {
 	row := k.In(section.Phase())
 	row.At = section.Start()
@@ -297,8 +320,8 @@ func (b LowerBounds) LookUp(k schema.QueueTriggerRow, section schema.Section) sc
 	return row
 }
 
-// firstSection returns the section in which a probe starts to look for a ready job. That is the requeued one, unless
-// the bounds show that it was empty.
+// firstSection returns the section of the index in which a search starts to look for a kind's first ready job. That is
+// the section of the requeued jobs, unless the bounds show that it was empty.
 func (b LowerBounds) firstSection() schema.Section {
 	_, hadRequeued := b[schema.RequeuedSection]
 	if _, isBounded := b[schema.ReadySection]; isBounded && !hadRequeued {
@@ -307,17 +330,19 @@ func (b LowerBounds) firstSection() schema.Section {
 	return schema.RequeuedSection
 }
 
-// probeTimes has the durations of the full probes for one set of kinds. They show when a shortcut may pay.
+// probeTimes records how long it took to read the first jobs of one set of kinds from the beginning of the index. If
+// those reads have become slow, it may pay to start behind the deleted index entries.
 type probeTimes struct {
 	// claimed counts the jobs that the claims for these kinds have leased.
 	claimed int
-	// fastest is the shortest duration of any full probe, or zero before the first.
+	// fastest is the shortest duration of any read of the kinds' first jobs, or zero before the first read.
 	fastest time.Duration
-	// recent has the latest durations, newest first. Unused elements are zero.
+	// recent has the durations of the latest reads of the kinds' first jobs, newest first. Unused elements are zero.
 	recent [recentProbes]time.Duration
 }
 
-// addProbeTime records how long a full probe took, ends the current shortcut, and returns the updated times.
+// addProbeTime records how long it took to read the kinds' first jobs from the beginning of the index, and returns the
+// updated durations. It also drops the cached start positions that skip deleted entries.
 func (s *Search) addProbeTime(took time.Duration) (times probeTimes) {
 	s.State.updateHints(s.request.Triggers, func(h *claimHints) {
 		h.shortcut = shortcut{}
@@ -335,8 +360,8 @@ func (t *probeTimes) add(took time.Duration) {
 	t.recent[0] = took
 }
 
-// areSlowerThan reports whether each recent probe took more than slowProbe times as long as other. It is false until
-// enough jobs were claimed for their deleted index entries to be the cause.
+// areSlowerThan reports whether each recent read of the kinds' first jobs took more than slowProbe times as long as
+// other. It is false until enough jobs were claimed for their deleted index entries to be the cause.
 func (t *probeTimes) areSlowerThan(other time.Duration) bool {
 	return t.claimed >= shortcutAfterJobs && slices.Min(t.recent[:]) > slowProbe*other
 }

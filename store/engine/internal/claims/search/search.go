@@ -20,41 +20,48 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A search finds the kinds that a claim should take jobs from, without a transaction or a lock.
+// A search finds the job kinds that a claim should take jobs from, without a transaction or a lock. It covers a scope:
+// one queue, or all queues of an event store. A scope is large if it has more than [jobqueue.SmallScope] kinds or
+// queues.
 //
 // # Steps
 //
-//  1. Probe the kinds: read the first job in each section of the due index, which tells whether a kind has a due job
+//  1. Probe the kinds: read each kind's first ready, delayed and leased job, which tells whether the kind has a due job
 //     (probe.go). In a small scope, one round trip probes all kinds. In a large scope, the process keeps a list of due
-//     kinds, adds what a part of the wake index shows, and probes only the first ones (large.go).
-//  2. Leave out the kinds that named limits hold back, and find the next limit keys that have room (named_limits.go).
+//     kinds, adds those that it finds in a part of the wake index (an index over the jobs of all kinds), and probes
+//     only the first ones (large.go).
+//  2. Leave out the kinds that named limits hold back. For per-key limits, find the next keys that let a job start
+//     (named_limits.go).
 //  3. Order the kinds by priority, and round-robin within a priority (duelist.go).
 //  4. Make a batch of the first kinds, about one for each job that the worker asks for ([Search.newBatch]).
 //  5. If the claim gets no job from that batch, it calls [Search.SetAside] and [Search.GoOn], and asks for the next
-//     one.
+//     batch.
 //
-// A large scope finds a job only by its entry in the wake index, and no claim reads a blocked job. So every write of a
-// job sets its entry, and whoever ends a job unblocks the next one of its order key.
+// In a large scope, a search finds a job only by its entry in the wake index. And no claim reads a job that is blocked
+// behind an earlier one with its order key. So every write of a job sets its entry in that index, and whoever ends a
+// job unblocks the next one of its order key.
 //
-// An index of all ready jobs by priority and queue would make the list unnecessary. But each job would pay for its
-// entry, and a claim would have to step over the backlogs of full kinds and of other workers.
+// An index of all ready jobs by priority and queue would make the list of due kinds unnecessary. But each job would pay
+// for its index entry, and a claim would have to step over the backlogs of kinds that are at their limits, and of kinds
+// that only other workers handle.
 
-// A Source has the database handle and the caches that the searches of one scope use.
+// A Source has the database handle and the caches that the searches for due jobs use, in one queue or in all queues of
+// an event store.
 type Source struct {
 	Handle *txn.Handle
 	Limits *limits.Hints
-	// Kinds caches the kinds' rows that a search reads, for leasing jobs as they are recorded. It can be nil.
+	// Kinds caches the kinds' rows that a search reads, so that jobs can be leased as they are enqueued. It can be nil.
 	Kinds    *jobqueue.OpenKinds
 	State    *State
 	Observer Observer
 }
 
-// An Observer is told the times that a search reads, so that maintenance tasks can notice a wrong clock without queries
-// of their own.
+// An Observer is told the store's time and the jobs' due times that a search for due jobs reads, so that maintenance
+// tasks can notice a wrong clock without queries of their own.
 type Observer interface {
-	// SawTime receives the store's time whenever a search begins. An error ends that search.
+	// SawTime receives the store's current time whenever a search for due jobs begins. An error ends that search.
 	SawTime(ctx context.Context, now time.Time) error
-	// SawLaterJob receives the first job of a section if that job is not due yet.
+	// SawLaterJob receives a kind's first ready, delayed or leased job if that job is not due yet.
 	SawLaterJob(job schema.OccurrenceRow, now time.Time)
 }
 
@@ -63,34 +70,42 @@ type Search struct {
 	Source
 	request occurrence.ClaimOccurrences
 
-	// list has the kinds that may have due jobs, best first. It is nil until the search has begun. In a large scope,
-	// the searches of a process share it.
+	// list has the job kinds that may have due jobs, best first. It is nil until the search has begun. If there are too
+	// many kinds or queues to read them all in each poll, the searches of a process share the list.
 	list *DueList
-	// probed has the result for each kind that the search has probed. It is nil for a kind that has no job to give.
+	// probed has the result for each kind whose first jobs the search has read. The value is nil for a kind that can't
+	// give a job now.
 	probed map[schema.QueueTriggerKey]*DueKind
-	// batchSize is how many kinds a batch gets. It grows after each batch that has leased nothing.
+	// batchSize is how many job kinds the search hands to one claim transaction. It grows after each transaction that
+	// has leased nothing.
 	batchSize int
-	// stalled are the first kinds that SetAside has removed from the list. RestoreStalled puts them back.
+	// stalled are the kinds, at most maxStalled, that SetAside has removed from the list of due kinds because they
+	// could not give a job. RestoreStalled puts them back.
 	stalled []ListedKind
-	// shortcut lets the probes skip deleted index entries, if it is open. If they then find nothing, the search
-	// restarts without it.
+	// shortcut has the index positions at which the reads of each kind's first jobs start, to skip deleted index
+	// entries. It is zero if there are none. If those reads find nothing, the search restarts without the positions.
 	shortcut shortcut
 
-	// large has the state of a search in a large scope, and is nil in a small one.
+	// large has the additional state of a search among too many kinds or queues to read them all in each poll. It is
+	// nil in any other search.
 	large *largeSearch
-	// timers has, for each kind of a large scope, the best due job among the delayed jobs and expired leases that the
-	// wake index has shown.
+	// timers has each kind's best due job among the delayed jobs and expired leases that the search has found in the
+	// wake index, an index over the jobs of all kinds. Only a search among many kinds or queues fills it.
 	timers map[schema.QueueTriggerKey]ListedKind
-	// fullKinds are the kinds that a large search leaves out in all queues, because one of their named limits is full.
+	// fullKinds are the job kinds that a search among many kinds or queues leaves out in all queues, because one of
+	// their named limits is full.
 	fullKinds []string
-	// draft collects the full limit keys that hold back the jobs of a large scope: see [blockade].
+	// draft collects the keys of named limits that are full and hold back due jobs, in a search among many kinds or
+	// queues. If they hold back all due jobs, later searches reuse them: see [blockade].
 	draft blockadeDraft
 
 	// seen has the named limits of each kind, as the process knew them when the search began.
 	seen limits.Seen
-	// book has what the search has read of named limits. It is nil until a kind needs it.
+	// book caches the rows and the usage of the named limits that the search has read. It is nil until a kind with such
+	// limits needs it.
 	book *limits.Book
-	// rounds tracks how far the claim's polls have scanned the limit keys of each kind.
+	// rounds tracks how far the claim's polls have come in scanning each kind's limit keys for one that lets a job
+	// start.
 	rounds *KeyRounds
 	// expectsRoom makes the search assume that no named limit is full, instead of reading the limits. The caller
 	// allows that by setting MayExpectRoom, which Restart clears.
@@ -98,8 +113,8 @@ type Search struct {
 	// ignoresLimits makes the search also return kinds whose limits are full. [FindAll] sets it.
 	ignoresLimits bool
 
-	// Inherited are the kinds with due jobs whose rows have a copy of a pause for all tenants. The caller checks
-	// whether that pause has ended.
+	// Inherited are the kinds with due jobs whose rows have a copy of a pause that was set for the kind in all tenants'
+	// queues. The caller checks whether the original pause has ended.
 	Inherited []schema.QueueTriggerRow
 	// Obstacles are the full limits that the search has met. The claim reports them to its worker.
 	Obstacles Obstacles
@@ -108,7 +123,8 @@ type Search struct {
 	Next time.Duration
 }
 
-// New returns a search for the kinds that req asks for. It reads nothing until [Search.NextBatches] is called.
+// New returns a search for due jobs of the kinds that req asks for. It reads nothing until [Search.NextBatches] is
+// called.
 func New(src Source, req occurrence.ClaimOccurrences, rounds *KeyRounds) *Search {
 	s := &Search{Source: src, request: req, rounds: rounds, batchSize: max(req.Max, minBatch), Next: time.Hour}
 	if sc := src.State.hintsOf(req.Triggers).shortcut; time.Now().Before(sc.until) {
@@ -117,8 +133,9 @@ func New(src Source, req occurrence.ClaimOccurrences, rounds *KeyRounds) *Search
 	return s
 }
 
-// NextBatches returns the best batch of kinds with due jobs, or none if nothing is left to claim. If the database has
-// partitions, a batch has the kinds of one queue, and the batches of the next queues follow it.
+// NextBatches returns the batch of job kinds whose due jobs should be claimed first, or no batch if nothing is left to
+// claim. If the database spreads its queues over several servers, a batch has the kinds of one queue, and the batches
+// of the next queues follow it.
 func (s *Search) NextBatches(ctx context.Context) (batches []Batch, err error) {
 	for {
 		if s.list == nil {
@@ -136,7 +153,8 @@ func (s *Search) NextBatches(ctx context.Context) (batches []Batch, err error) {
 				continue
 			}
 		}
-		turnsBefore := uint64(0) // round-robin turns that the earlier batches can use
+		// turnsBefore counts the round-robin positions that are reserved for the claims of the earlier batches.
+		turnsBefore := uint64(0)
 		for _, kinds := range ranked {
 			batches = append(batches, s.newBatch(kinds, turnsBefore))
 			turnsBefore += occurrence.MaxClaims
@@ -151,8 +169,8 @@ func (s *Search) NextBatches(ctx context.Context) (batches []Batch, err error) {
 	}
 }
 
-// begin makes the search's first read. In a small scope, that probes all kinds and fills s.list. In a large scope, it
-// hands over to beginLarge.
+// begin makes the search's first read. If the scope has few kinds and queues, that reads the first jobs of all kinds,
+// and lists the due kinds in s.list. Otherwise begin hands over to beginLarge.
 func (s *Search) begin(ctx context.Context) error {
 	s.probed = map[schema.QueueTriggerKey]*DueKind{}
 	s.seen = s.Limits.Of(s.request.Scope.EventStore)
@@ -176,7 +194,8 @@ func (s *Search) begin(ctx context.Context) error {
 		return err
 	}
 	if s.shortcut.isOpen() && now.Before(s.shortcut.storeTime) {
-		// The clock was set back, so new leases can be below the shortcut's bounds.
+		// The store's clock was set back, so new leases can lie before the cached index positions at which the reads
+		// have started. Read again without those positions.
 		s.shortcut = shortcut{}
 		return s.begin(ctx)
 	}
@@ -199,24 +218,27 @@ func (s *Search) begin(ctx context.Context) error {
 }
 
 const (
-	// minBatch is the smallest batch size, however few jobs a claim asks for, because some kinds may turn out to be
-	// full.
+	// minBatch is the fewest job kinds that a search allows in a batch, however few jobs a claim asks for, because some
+	// kinds may turn out to be at their limits.
 	minBatch = 8
-	// queuesPerSearch is how many batches a search makes at a time if the database has partitions.
+	// queuesPerSearch is for how many queues a search makes a batch of kinds at a time, if the database spreads its
+	// queues over several servers.
 	queuesPerSearch = 32
 )
 
-// A Batch is the kinds from which one transaction leases jobs. If each of them has a job to give, the claim needs no
-// others.
+// A Batch is the job kinds from which one transaction leases jobs. If each of these kinds has a job to give, the claim
+// needs no other kinds.
 type Batch struct {
 	// Kinds are the kinds to claim from, sorted by key.
 	Kinds []DueKind
-	// Outside are the due kinds that rank next after the batch. The claim must not pass over their first jobs.
+	// Outside are the kinds with due jobs that rank next after the batch's own. The claim must not lease a job that
+	// ranks behind the first job of such a kind.
 	Outside []RankedKind
-	// LeftOut is the highest priority in the queues that were left out because they can be on other servers, or
-	// math.MinInt if there are none.
+	// LeftOut is the highest priority of a due job in the queues that were left out of the batch because they can be on
+	// other database servers. It is math.MinInt if there are no such queues.
 	LeftOut int
-	// IsOneOfMany reports that the scope is large, and has due kinds for further batches.
+	// IsOneOfMany reports that there are too many kinds or queues to read them all in each poll, and that more kinds
+	// have due jobs than this batch holds.
 	IsOneOfMany bool
 	// Seen has the named limits of each kind, as the process knew them when the search began.
 	Seen limits.Seen
@@ -226,8 +248,8 @@ type Batch struct {
 	fullKinds []string
 }
 
-// rankKinds returns the best kinds of the list, as one slice for each batch. A small scope returns all its due kinds,
-// and a large one twice as many as a batch needs.
+// rankKinds returns the job kinds whose due jobs should be claimed first, as one slice for each batch. With few kinds
+// and queues, it returns all due kinds, and otherwise twice as many as a batch needs.
 func (s *Search) rankKinds() [][]RankedKind {
 	n := 2 * s.batchSize
 	if s.large == nil {
@@ -242,9 +264,10 @@ func (s *Search) rankKinds() [][]RankedKind {
 	return nil
 }
 
-// newBatch makes a batch of the first batchSize kinds of ranked, which must have been probed. In a small scope, it also
-// includes every kind whose due jobs are ordered by time, because its first job does not show its highest priority.
-// turnsBefore is how many round-robin turns to leave for earlier batches.
+// newBatch makes a batch of the first batchSize kinds of ranked, whose first jobs the search must have read. With few
+// kinds and queues, it also includes every kind whose due jobs are ordered by time, because the first job of such a
+// kind does not show its highest priority. turnsBefore is how many round-robin positions to leave for the claims of
+// earlier batches.
 func (s *Search) newBatch(ranked []RankedKind, turnsBefore uint64) Batch {
 	b := Batch{LeftOut: math.MinInt, fullKinds: s.fullKinds, Seen: s.seen, ExpectsRoom: s.expectsRoom}
 	if s.Handle.Partition != nil {
@@ -265,11 +288,12 @@ func (s *Search) newBatch(ranked []RankedKind, turnsBefore uint64) Batch {
 	return b
 }
 
-// maxStalled bounds how many kinds the next search probes again after they had due jobs but gave none. Any others wait
-// until the scan of the wake index passes them, so that many paused or full kinds don't slow each claim down.
+// maxStalled bounds how many kinds the next search checks again after they had due jobs but could not give one. Any
+// other such kinds wait until the scan of the index over all kinds' jobs (the wake index) reaches them, so that many
+// paused or full kinds don't slow each claim down.
 const maxStalled = 32
 
-// SetAside removes a kind from this search because it can't give a job now, although it has due ones.
+// SetAside removes a job kind from this search because the kind can't give a job now, although it has due jobs.
 func (s *Search) SetAside(key schema.QueueTriggerKey) {
 	s.probed[key] = nil
 	s.draft.unexplained++
@@ -278,15 +302,15 @@ func (s *Search) SetAside(key schema.QueueTriggerKey) {
 	}
 }
 
-// GoOn prepares the search for another, larger batch after one that has leased nothing. retryAfter is when that batch
-// may have a job to give.
+// GoOn prepares the search to return another, larger batch of job kinds, after a claim has leased nothing from the last
+// batch. retryAfter is the time until that last batch may have a job to give.
 func (s *Search) GoOn(retryAfter time.Duration) {
 	s.Next = min(s.Next, retryAfter)
 	s.batchSize = min(2*s.batchSize, max(s.batchSize, s.list.len()))
 }
 
-// Restart makes the next call of NextBatches read everything again, without a shortcut and without assuming that named
-// limits have room.
+// Restart makes the next call of NextBatches read everything again, without the cached index positions that skip
+// deleted entries, and without assuming that no named limit is full.
 func (s *Search) Restart() {
 	s.RestoreStalled()
 	s.list = nil
@@ -296,8 +320,8 @@ func (s *Search) Restart() {
 	s.shortcut = shortcut{}
 }
 
-// RestoreStalled puts the kinds that were set aside back into the list, because their limits can have room again at any
-// time. Call it when the search ends.
+// RestoreStalled puts the job kinds that [Search.SetAside] has removed back into the list of due kinds, because their
+// limits can let a job start again at any time. Call it when the search ends.
 func (s *Search) RestoreStalled() {
 	for _, k := range s.stalled {
 		s.list.offer(k)
@@ -308,11 +332,11 @@ func (s *Search) RestoreStalled() {
 // Obstacles are the full limits that hold back due jobs, as a search or a claim has found them.
 type Obstacles struct {
 	Full       map[jobhost.Limit]bool
-	UntilToken time.Duration // the shortest wait for a rate limit, or 0
+	UntilToken time.Duration // the shortest time until a rate limit lets a due job start, or 0
 }
 
-// AddFull records that a limit holds back due jobs. untilToken is the time until its rate or pause lets a job start, or
-// 0 if neither is in the way.
+// AddFull records that a limit holds back due jobs. untilToken is the time until the limit's rate or pause lets a job
+// start, or 0 if neither is in the way.
 func (o *Obstacles) AddFull(limit jobhost.Limit, untilToken time.Duration) {
 	txn.Put(&o.Full, limit, true)
 	if untilToken > 0 && (o.UntilToken == 0 || untilToken < o.UntilToken) {
@@ -320,39 +344,46 @@ func (o *Obstacles) AddFull(limit jobhost.Limit, untilToken time.Duration) {
 	}
 }
 
-// A State is what a process remembers between its searches of one scope. Losing it only slows down the next searches.
-// It is safe for concurrent use.
+// A State is what a process remembers between its searches for due jobs in one scope: a queue, or all queues of an
+// event store. Losing it only slows down the next searches. It is safe for concurrent use.
 type State struct {
 	view *jobqueue.ViewCache
-	// claimsWithRoom counts the claims in a row that no named limit has held back: see trustedAfter.
+	// claimsWithRoom counts the consecutive claims that no named limit has held back. From trustedAfter such claims on,
+	// searches stop reading the named limits.
 	claimsWithRoom atomic.Int64
 
 	// mu guards the fields below. It is never held during a database read.
 	mu sync.Mutex
 
-	// hints has the hints for each set of kinds that claims ask for, under its hintsKey.
+	// hints has what earlier searches have cached for later ones, for each set of job kinds that claims ask for. The
+	// key comes from hintsKey.
 	hints map[string]claimHints
-	// updates counts the changes of hints, so that the least recently changed ones can be dropped.
+	// updates counts the changes of the map hints, so that its least recently changed entry can be dropped.
 	updates   uint64
 	rotations map[schema.QueueTriggerKey]*keyRotation
 }
 
-// NewState returns the empty search state of a scope. view caches that scope's queues and kinds.
+// NewState returns an empty cache for the searches for due jobs in one scope. view caches that scope's queues and job
+// kinds.
 func NewState(view *jobqueue.ViewCache) *State { return &State{view: view} }
 
-// maxHints bounds how many sets of kinds a scope keeps hints for. A worker that has only spare slots left keeps
-// changing the set that it asks for.
+// maxHints bounds for how many sets of job kinds a [State] caches the results of earlier searches. A worker that has
+// only spare slots left keeps changing the set of kinds that it asks for.
 const maxHints = 100
 
-// claimHints are what a search leaves for later searches that ask for the same kinds. The zero value is always valid.
+// claimHints are what a search for due jobs caches for later searches that ask for the same job kinds. The zero value
+// is always valid.
 type claimHints struct {
-	// large has the shared list of due kinds. It is nil until the scope has turned out to be large.
+	// large has the list of due kinds that the searches of a process share. It is nil until there have turned out to be
+	// too many kinds or queues to read them all in each poll.
 	large *largeScope
-	// times has the durations of recent probes that took no shortcut.
+	// times has the durations of the recent reads of the kinds' first jobs that started at the beginning of the index.
 	times probeTimes
-	// shortcut is where the next probes may start. It is ignored once it has expired.
+	// shortcut has the index positions at which the next reads of the kinds' first jobs may start, to skip deleted
+	// entries. It is ignored once it has expired.
 	shortcut shortcut
-	// pending has the batches that no claim has tried yet. Only a database with partitions has any.
+	// pending has the batches of due kinds that a search has found and no claim has tried yet. It has any only if the
+	// database spreads its queues over several servers.
 	pending pendingBatches
 
 	// lastUpdate is the value of State.updates when these hints were last changed.
@@ -361,15 +392,15 @@ type claimHints struct {
 
 func hintsKey(kinds []string) string { return strings.Join(kinds, "\x00") }
 
-// hintsOf returns a copy of the hints for the claims that ask for these kinds.
+// hintsOf returns a copy of what earlier searches have cached for the claims that ask for these job kinds.
 func (s *State) hintsOf(kinds []string) claimHints {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.hints[hintsKey(kinds)]
 }
 
-// updateHints calls change, under s.mu, with the hints for the claims that ask for these kinds. It creates the hints if
-// there are none.
+// updateHints calls change, under s.mu, to edit what searches have cached for the claims that ask for these job kinds.
+// It creates that cache entry if there is none.
 func (s *State) updateHints(kinds []string, change func(*claimHints)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -384,14 +415,15 @@ func (s *State) updateHints(kinds []string, change func(*claimHints)) {
 	txn.Put(&s.hints, name, hints)
 }
 
-// dropOldestHints deletes the hints that were changed least recently. The caller holds s.mu.
+// dropOldestHints deletes the entry of the cache s.hints that was changed least recently. The caller holds s.mu.
 func (s *State) dropOldestHints() {
 	byAge := func(a, b string) int { return cmp.Compare(s.hints[a].lastUpdate, s.hints[b].lastUpdate) }
 	delete(s.hints, slices.MinFunc(slices.Collect(maps.Keys(s.hints)), byAge))
 }
 
 // CountClaim records how many jobs a claim has leased. isHeldBack reports that the claim has filled all named limits
-// that it has met. It returns the shared list of due kinds for the claim to update, or nil in a small scope.
+// that it has met. CountClaim returns the list of due kinds that searches share, for the claim to update. It returns
+// nil if there are so few kinds and queues that each search makes its own list.
 func (s *State) CountClaim(req occurrence.ClaimOccurrences, b Batch, jobs int, isHeldBack bool) *DueList {
 	s.updateHints(req.Triggers, func(h *claimHints) { h.times.claimed += jobs })
 	if large := s.hintsOf(listName(req.Triggers, b.fullKinds)).large; large != nil {
