@@ -13,28 +13,28 @@ type Subject string
 // The kinds of records that a [Subject] can name. A Subject is the kind followed by the names that identify the record,
 // separated by slashes. Each constant's comment lists those names, in order.
 const (
-	// MessageSubject is the kind for an incoming message that once.Do has handled. The handler's name and the message's
-	// id follow it.
+	// MessageSubject begins the name of an incoming message that once.Do has handled: "message/HANDLER/ID".
 	MessageSubject = "message"
-	// OwnerSubject is the kind for an owner, an object with its own stored state, such as an order. The owner's id
-	// follows it.
+	// OwnerSubject begins the name of an owner: "owner/ID". An owner is an object with its own stored state, such as an
+	// order.
 	OwnerSubject = "owner"
-	// EffectSubject is the kind for an outbox message (an effect). The id of the object that has sent the message (its
-	// owner) and the message's id follow it.
+	// EffectSubject begins the name of an outbox message: "effect/OWNER/ID". OWNER is the id of the object that has
+	// sent the message, such as an order.
 	EffectSubject = "effect"
-	// JobSubject is the kind for a job. The job's id follows it.
+	// JobSubject begins the name by which operators refer to a job: "job/ID".
 	JobSubject = "job"
-	// TriggerSubject is the kind for a job kind (a trigger) in one queue. Three names follow it: the queue's event
-	// store, its namespace or "" for the application-wide queue, and the job kind.
+	// TriggerSubject begins the name of a job kind in one queue: "trigger/EVENTSTORE/NAMESPACE/KIND". The event store
+	// and the namespace identify the queue. NAMESPACE is empty for the application-wide queue.
 	TriggerSubject = "trigger"
-	// DeliverySubject is the kind for a broker message that a consumer of package ack has received. The key under which
-	// the consumer tracks the message follows it.
+	// DeliverySubject begins the name of a broker message that a consumer of package ack has received: "delivery/KEY".
+	// KEY is the key under which the consumer tracks the message.
 	DeliverySubject = "delivery"
-	// PartitionSubject is the kind for the events of one source, as one consumer of an event log (an observer) handles
-	// them. Five names follow it: the event store, the namespace, the event sequence, the observer and the source.
+	// PartitionSubject begins the name of a partition: "partition/EVENTSTORE/NAMESPACE/SEQUENCE/OBSERVER/SOURCE". A
+	// partition is the events of one source, such as an order, as handled by one consumer (OBSERVER) of an event log
+	// (SEQUENCE).
 	PartitionSubject = "partition"
-	// ScheduleSubject is the kind for a job schedule. Three names follow it: the event store of the schedule's queue,
-	// the queue's namespace or "" for the application-wide queue, and the schedule's id.
+	// ScheduleSubject begins the name of a job schedule: "schedule/EVENTSTORE/NAMESPACE/ID". The event store and the
+	// namespace identify the schedule's queue. NAMESPACE is empty for the application-wide queue.
 	ScheduleSubject = "schedule"
 )
 

@@ -38,10 +38,9 @@ func Hash(subject string) string {
 	return digest.Of("countersign/data-subject/v1", subject)[:HashDigits]
 }
 
-// HashInherited derives a second hash from a person's [Hash], or returns "" for "". The second hash labels work that
-// was not explicitly marked as being about that person, but has inherited the person from an event, or through a key
-// that contains the person's name. Erasing the person's data waits for such work, and does not cancel it. The hash is
-// stored, so it must never change.
+// HashInherited returns the hash that marks work as only indirectly about a person. hash is that person's [Hash], and
+// "" gives "". Such work has inherited the person from an event, or through a key that contains the person's name.
+// Erasing the person's data waits for such work, and does not cancel it. The result is stored, so it must never change.
 func HashInherited(hash string) string {
 	if hash == "" {
 		return ""
@@ -56,10 +55,12 @@ func HashTenant(eventStore, namespace string) string {
 	return digest.Of("countersign/tenant/v1", eventStore, namespace)[:HashDigits]
 }
 
-// AsCreator returns the label to store on a schedule, or on an owner (a stateful object such as an order), that was
-// created by work labelled l. Other people can share such a record, so erasing the data of l's person or tenant only
-// lists the record, and does not delete it. The hashes differ from those of l, because older releases, which don't know
-// creator labels, would otherwise refuse to erase l. The hashes are stored, so they must never change.
+// AsCreator returns the label that marks a shared record as created on behalf of l's person and tenant. Such a record
+// is a schedule, or a stateful object such as an order. Other people may use it too, so erasing the creator's data only
+// lists the record, and does not delete it.
+//
+// The result has other hashes than l. Otherwise older releases, which don't know creator labels, would refuse to erase
+// the creator's data. The hashes are stored, so they must never change.
 func (l Label) AsCreator() Label {
 	hashOf := func(hash string) string {
 		if hash == "" {
@@ -77,8 +78,8 @@ func IsHash(text string) bool {
 
 const textPrefix = "countersign.label:"
 
-// Text encodes the label's two hashes as one string, which can be returned with claimed work, sent over the network, or
-// stored in a row of the table new_jobs. It returns "" for the zero label.
+// Text encodes the label's person hash and tenant hash as one string, or returns "" for the zero label. Labels have
+// this form in the replies to claims, on the network, and in the table new_jobs.
 func (l Label) Text() string {
 	if l == (Label{}) {
 		return ""
@@ -96,8 +97,8 @@ func Parse(text string) Label {
 	return Label{Subject: subject, Tenant: tenant}
 }
 
-// Named returns a copy of l that is about the person named subject: its Subject is the hash of that name. If subject is
-// itself a label encoded by [Label.Text], Named returns that label instead, so the tenant is replaced too.
+// Named returns a copy of l whose Subject is the hash of the person's name subject. As a special case, subject can be a
+// whole label, encoded by [Label.Text]. Named then returns that label, including its tenant.
 func (l Label) Named(subject string) Label {
 	if whole := Parse(subject); whole != (Label{}) {
 		return whole
@@ -106,12 +107,15 @@ func (l Label) Named(subject string) Label {
 	return l
 }
 
-// ForKey returns the label that a job with a unique key, or a schedule with an id, inherits from work labelled l. Other
-// people can share such a record, so the result is the zero label unless the key names l's data subject (the person
-// that the work is about). The key does so if the person's name equals the whole key, or all that precedes or follows
-// one "/" or ":" in it. Even then "product/7" need not be about customer "7", so the result has the hash of
-// [HashInherited], for which an erasure waits without cancelling anything. The result never has the tenant, because
-// erasing that tenant would cancel the work that the shared record causes.
+// ForKey returns the label that a job with a unique key inherits from the work that enqueues it. l is the label of that
+// work, and says which person and tenant the work is for. A schedule inherits in the same way, with its id as key.
+//
+// Several people can share such a job. So the result is the zero label unless the key contains the name of l's person.
+// The name must be the whole key, or all that precedes or follows one "/" or ":" in it.
+//
+// A match can be a coincidence: "product/7" need not be about customer "7". So the result marks the job as only
+// indirectly about the person ([HashInherited]). Erasing the person's data waits for such a job, and does not cancel
+// it. The result never has a tenant, because erasing that tenant would cancel the work that the shared job causes.
 //
 // The clients for Python and TypeScript derive such a label by the same rule.
 func (l Label) ForKey(key string) Label {
@@ -133,9 +137,10 @@ func (l Label) ForKey(key string) Label {
 	return Label{}
 }
 
-// IsDroppedBy reports whether a job that is enqueued by work labelled l fails to inherit l's person or tenant, so that
-// erasing their data would miss the job. The arguments are the job's unique key, the person that the job itself names,
-// and the job's queue. Only a job that has a unique key and names no person can lose anything: see [Label.ForKey].
+// IsDroppedBy reports whether a new job would lose the person or the tenant in l, the label of the work that enqueues
+// the job. Erasing their data would then miss the job. The arguments are the job's unique key, the person that the job
+// itself names, and the job's queue. Only a job that has a unique key and names no person can lose them: see
+// [Label.ForKey].
 func (l Label) IsDroppedBy(uniqueKey, subject, eventStore, namespace string) bool {
 	if uniqueKey == "" || subject != "" {
 		return false
@@ -165,13 +170,13 @@ type labelContext struct {
 	slot *Slot
 
 	eventStore, namespace string // the tenant that [WithTenant] has set
-	tenantHash            string // that tenant's hash; overrides label.Tenant if replacesTenant is true
+	tenantHash            string // the hash of the tenant that [WithTenant] has set, or "" for no tenant
 
-	// followsSlot says that a label which the handler stores in slot overrides the field label. It is false if [With]
-	// has set a fixed label inside the handler.
+	// followsSlot says that the running handler can replace this context's label, by storing a new one in slot. It is
+	// false outside of handlers, and if [With] has set a fixed label.
 	followsSlot bool
-	// replacesTenant says that tenantHash overrides the label's tenant, because [WithTenant] was called after the label
-	// was set.
+	// replacesTenant says that the context's tenant is taken from the field tenantHash, and not from the label.
+	// [WithTenant] sets the flag, and setting a new label clears it.
 	replacesTenant bool
 }
 
@@ -213,9 +218,9 @@ func Of(ctx context.Context) Label {
 	return label
 }
 
-// OfHandler returns the label that countersign.SetDataSubject starts from when a handler names the person that its work
-// is about. It is like [Of], but if a handler of one tenant has derived ctx for another tenant, the result keeps the
-// handler's own tenant.
+// OfHandler returns the label (the person and tenant hashes) of the handler that runs with ctx. Unlike [Of], it keeps
+// the handler's own tenant, if there is one, even if the handler has switched ctx to another tenant.
+// countersign.SetDataSubject uses it to change the handler's person without changing its tenant.
 func OfHandler(ctx context.Context) Label {
 	label := Of(ctx)
 	if c := find(ctx); c != nil {
@@ -265,9 +270,9 @@ func ForHandler(ctx context.Context) context.Context { return WithSlot(ctx, Of(c
 // DefaultNamespace is the namespace of the default job queue, countersign.DefaultScope. It belongs to no tenant.
 const DefaultNamespace = "default"
 
-// WithTenant returns a context whose tenant is the given namespace. An empty namespace stands for the queue that all
-// tenants of an application share, and hides any tenant that ctx has. The context's label gets the new tenant too, but
-// a handler can still change the label's person with [Slot.Fill].
+// WithTenant returns a context for work that runs for one tenant, the given namespace of eventStore. An empty namespace
+// stands for the queue that all tenants share, and removes any tenant that ctx has. Records that are created with the
+// context are labelled with the new tenant. A handler can still change the person in that label, with [Slot.Fill].
 func WithTenant(ctx context.Context, eventStore, namespace string) context.Context {
 	c := derive(ctx)
 	c.eventStore, c.namespace = eventStore, namespace
@@ -289,9 +294,9 @@ func IsTenant(namespace string) bool {
 	return namespace != "" && namespace != DefaultNamespace
 }
 
-// LabelToPassOn returns the label that new work inherits from the record, such as a job, that causes it. stored is the
-// record's own label, encoded by [Label.Text]. A record in a tenant's namespace is stored without that tenant in its
-// label, so the result adds the tenant's hash.
+// LabelToPassOn returns the person and tenant hashes that a stored record, such as a job, passes on to the work that it
+// causes. stored is the record's own label, encoded by [Label.Text]. eventStore and namespace say where the record is
+// stored. If that namespace belongs to a tenant, the result gets the tenant's hash, which the stored label omits.
 func LabelToPassOn(stored, eventStore, namespace string) Label {
 	label := Parse(stored)
 	if IsTenant(namespace) {
@@ -304,8 +309,8 @@ func LabelToPassOn(stored, eventStore, namespace string) Label {
 // to "", which means that the work serves many people. It is false if the program has set no data subject at all.
 func IsShared(ctx context.Context) bool {
 	c := find(ctx)
-	// Skip the contexts that WithTenant has made. They set only the tenant, and copy the person's hash from their
-	// parent context, so they don't show whether the program has named a person.
+	// Find the nearest context that has set a label. Skip those from WithTenant: they only copy their parent's label,
+	// so they don't show whether the program has named a person.
 	for c != nil && c.replacesTenant {
 		c = find(c.Context)
 	}

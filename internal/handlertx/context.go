@@ -15,14 +15,14 @@ type Caller struct {
 	// IsLeased says that the transaction's work is held under a lease, and another process may take the work over after
 	// the context's deadline. So the database server may abort the transaction at that deadline.
 	IsLeased bool
-	// ReadsAhead says that the library runs a query in the transaction before it calls the handler, but skips that
-	// query when the transaction is retried after the handler's error. So if Postgres has rejected the handler's SET
-	// TRANSACTION for coming after a query, a retry can succeed.
+	// ReadsAhead says that the library runs a query of its own in the transaction before it calls the handler. Postgres
+	// then rejects a SET TRANSACTION by the handler, because that statement must precede all queries. The store can fix
+	// this by retrying the transaction, because the library omits its query after a handler's error.
 	ReadsAhead bool
 	// Endings records whether the handler has called Commit or Rollback on the handle of its transaction.
 	Endings *Endings
-	// IsLastRun reports whether the running handler can't be called again if its transaction fails. The store then
-	// skips optimistic shortcuts, because a wrong guess would need another call of the handler.
+	// IsLastRun reports whether this call of the handler is the last one allowed, so that a failed transaction can't be
+	// retried. The store then avoids optimisations that rely on a retry when they fail.
 	IsLastRun func() bool
 	// Waits records whether the handler's requests have timed out waiting for a connection or the write lock. It is nil
 	// unless one of the library's background loops, such as a worker, has called the handler.
@@ -46,7 +46,7 @@ type callerContext struct {
 	caller Caller
 }
 
-// Value implements [context.Context].
+// Value returns a pointer to the context's [Caller] for callerKey{}, and the parent context's value for any other key.
 func (c *callerContext) Value(key any) any {
 	if key == (callerKey{}) {
 		return &c.caller
@@ -78,9 +78,10 @@ type bodyContext struct {
 	database any
 }
 
-// Enter returns the context for the function that runs in a transaction. The result is cancelled with ofCaller, the
-// context of the code that began the transaction. It also has the values of ofDriver, which the driver has derived from
-// ofCaller and which may never be cancelled. database is a pointer that identifies the database for [IsInside].
+// Enter returns the context to pass to the function that runs in a transaction. The result is cancelled when ofCaller
+// is, the context of the code that began the transaction. Its values come from ofDriver, the context that the database
+// driver has derived from ofCaller. ofDriver alone would not do, because it may never be cancelled. database is a
+// pointer that identifies the database for [IsInside].
 func Enter(ofCaller, ofDriver context.Context, database any) context.Context {
 	return &bodyContext{Context: ofCaller, ofDriver: context.WithoutCancel(ofDriver), database: database}
 }
@@ -91,7 +92,8 @@ func IsInside(ctx context.Context, database any) bool {
 	return ctx != nil && ctx.Value(database) != nil
 }
 
-// Value implements [context.Context].
+// Value returns true if key is the transaction's database, which is how [IsInside] detects the transaction. It looks
+// any other key up in the driver's context, and then in the context of the code that began the transaction.
 func (c *bodyContext) Value(key any) any {
 	if key == c.database {
 		return true
@@ -99,12 +101,13 @@ func (c *bodyContext) Value(key any) any {
 	if value := c.ofDriver.Value(key); value != nil {
 		return value
 	}
-	// context.Cause needs this fallback to find why the embedded context was cancelled.
+	// Fall back to the caller's context. context.Cause calls Value to find out why that context was cancelled.
 	return c.Context.Value(key)
 }
 
-// Endings records that a handler has called Commit or Rollback on a transaction handle that does not carry these calls
-// out, such as the pgx handle tx.PGX. It is safe for concurrent use, and a nil *Endings records nothing.
+// Endings records whether a handler has called Commit or Rollback on its transaction. The library ends that transaction
+// itself, so handles such as tx.PGX only record these calls here. Endings is safe for concurrent use, and a nil
+// *Endings records nothing.
 //
 // Endings travels in the context, as part of the [Caller]. It can't be a method of the transaction, because a user's
 // wrapper of the transaction would hide that method.

@@ -7,32 +7,34 @@ import (
 	"github.com/countersign/countersign/internal/isolation"
 )
 
-// AskAgain is how often a claim must ask again for a job that has to run alone in the process, and can't start yet.
-// Otherwise the [Host] assumes that another process has taken the job, and stops holding other jobs back for it.
+// AskAgain is the interval at which a claim must retry a job that is waiting to run alone in the process. The [Host]
+// starts no other jobs while such a job waits. If the retries stop, the Host assumes that another process has taken the
+// job, and lets other jobs start again.
 const AskAgain = time.Second
 
-// A Host decides which jobs may run together in one process, so that a job which may have crashed a process does not
-// take others down again. It counts the running jobs of all workers that share one store handle, which stands for their
-// process. The rule is [isolation.State.Decide]. The zero value is ready to use.
+// A Host decides which jobs may run at the same time in one process. It isolates jobs that are suspected of crashing a
+// process, so that another crash does not interrupt innocent jobs. All workers that use the same store handle share one
+// Host, and count as one process. [isolation.State.Decide] has the rule. The zero value is ready to use.
 type Host struct {
 	mu         sync.Mutex
 	running    [isolation.Alone + 1]int // the number of running jobs for each [isolation.Risk]
-	youngest   time.Time                // when the latest job that may run alongside others was allowed to start
+	youngest   time.Time                // when the latest job started, not counting jobs that must run alone
 	drainUntil time.Time                // until this time, only a job that must run alone may start
-	refused    bool                     // a job was denied its start since the last call of wake
+	refused    bool                     // a job was not allowed to start, and waiting claims have not been woken since
 	wake       func()
 }
 
-// OnRoom sets the callback that wakes waiting claims. The host calls it when a job finishes, and a job that it has
-// earlier kept from starting may now be able to run.
+// OnRoom sets the callback that wakes claims whose jobs were not allowed to run alongside the running jobs. The host
+// calls it when a job finishes and those jobs may now be able to start.
 func (h *Host) OnRoom(wake func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.wake = wake
 }
 
-// enter reports whether a job with the given crash risk may start alongside the running jobs, and if so counts it as
-// running. patience is the longest that a job which must run alone waits for a running job to finish.
+// enter reports whether a job may start alongside the running jobs, and if so counts it as running. risk says how
+// strongly the job is suspected of crashing processes. A job that must run alone waits for the running jobs, but not
+// for those that have already run for longer than patience.
 func (h *Host) enter(risk isolation.Risk, patience time.Duration) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -40,7 +42,8 @@ func (h *Host) enter(risk isolation.Risk, patience time.Duration) bool {
 	verdict := h.state(now, patience).Decide(risk)
 	switch {
 	case verdict == isolation.Wait:
-	// Hold other jobs back even if this job may start now, because its claim can withdraw the job and pick again.
+	// Reserve the process for the job that must run alone. Do so even if that job may start now, because its claim may
+	// release the job and select jobs again.
 	case risk == isolation.Alone:
 		h.drainUntil = now.Add(3 * AskAgain)
 	default:
@@ -54,8 +57,8 @@ func (h *Host) enter(risk isolation.Risk, patience time.Duration) bool {
 	return true
 }
 
-// state summarises the running jobs for the rule that decides whether another job may start. A job that must run alone
-// does not wait for handlers that have run for longer than patience. The caller holds h.mu.
+// state returns a summary of the running jobs, from which [isolation.State.Decide] decides whether another job may
+// start. Jobs that have run for longer than patience no longer delay a job that must run alone. The caller holds h.mu.
 func (h *Host) state(now time.Time, patience time.Duration) isolation.State {
 	isIdle := h.running[isolation.Ordinary] == 0 && h.running[isolation.Suspect] == 0
 	return isolation.State{
@@ -72,15 +75,16 @@ func (h *Host) isExclusive() bool {
 	return h.state(time.Now(), 0).IsExclusive()
 }
 
-// leave stops counting a job that was allowed to start, but never did.
+// leave removes a job from the count of running jobs. Use it for a job that [Host.enter] has allowed to start, but that
+// the worker will not run after all.
 func (h *Host) leave(risk isolation.Risk) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.running[risk]--
 }
 
-// finish stops counting a job that has run. It wakes the waiting claims if a job that was kept from starting may now be
-// able to run.
+// finish removes a finished job from the count of running jobs. If other jobs were not allowed to start and may now be
+// able to, finish wakes the waiting claims.
 func (h *Host) finish(risk isolation.Risk) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -94,8 +98,9 @@ func (h *Host) finish(risk isolation.Risk) {
 	}
 }
 
-// Admit reports whether a job with the given crash risk may run alongside the jobs that are running in this process,
-// and if so counts it as running. A job that must run alone waits for a running job to finish only as long as patience.
+// Admit reports whether a job may start alongside the jobs that are running in this process, and if so counts it as
+// running. risk says how strongly the job is suspected of crashing processes. A job that must run alone waits for the
+// running jobs, but not for those that have already run for longer than patience.
 func (l *Link) Admit(job Job, risk isolation.Risk, patience time.Duration) bool {
 	if l == nil {
 		return true
@@ -112,8 +117,8 @@ func (l *Link) Admit(job Job, risk isolation.Risk, patience time.Duration) bool 
 	return true
 }
 
-// Withdraw undoes [Link.Admit] for the jobs that have not started, so that they no longer count as running in this
-// process. It skips the jobs in keep.
+// Withdraw stops counting the jobs that [Link.Admit] has counted as running in this process, but that the worker has
+// not started. The jobs in keep stay counted.
 func (l *Link) Withdraw(keep map[Job]bool) {
 	if l == nil {
 		return
@@ -141,9 +146,9 @@ func (l *Link) Start(job Job) (done func()) {
 	return func() { l.host.Load().finish(risk) }
 }
 
-// Enter counts a job as running in this process although no claim has passed it to [Link.Admit]. The job must be an
-// ordinary one, which is not suspected of causing crashes. ok is false if such jobs may not start now. Otherwise call
-// done when the job's outcome is stored.
+// Enter counts a job as running in this process, for a job that is leased to the worker when it is enqueued, without a
+// claim. The job must not be suspected of crashing processes. ok is false if the process is reserved for a job that
+// must run alone. Otherwise call done when the job's outcome is stored.
 func (l *Link) Enter() (done func(), ok bool) {
 	host := l.host.Load()
 	return func() { host.finish(isolation.Ordinary) }, host.enter(isolation.Ordinary, 0)

@@ -23,22 +23,27 @@ import (
 // [Link.Admit] lets every job start.
 type Link struct {
 	connected func(Cancellations)
-	host      atomic.Pointer[Host]            // counts the jobs running in this process; nil before the first claim
-	observer  bool                            // the link only reports cancellations: see [NewObserver]
+	host      atomic.Pointer[Host] // counts the jobs running in this process; nil before the first claim
+	// observer says that the link is used only to learn of cancelled jobs. Jobs that are claimed with it don't count as
+	// running in this process.
+	observer  bool
 	start     func(func(ctx context.Context)) // starts a goroutine that the worker waits for; nil before SetRun
 	isStopped atomic.Bool                     // the worker has stopped claiming jobs
 
 	mu sync.Mutex
-	// admitted has the jobs that the current claim has counted as running with [Link.Admit], but that the worker has
-	// not started yet, each with its risk of crashing the process.
+	// admitted has the jobs that the current claim has allowed to start, but that the worker has not started yet. They
+	// already count as running in this process. Each value says how strongly the job is suspected of crashing
+	// processes.
 	admitted map[Job]isolation.Risk
 	backlogs Backlogs // finds the due jobs that the last claim has left unclaimed; can be nil
 	leases   Leases   // finds the worker's leases if the reply to a claim is lost
-	guards   []Guard  // callbacks that let remote stores stop the current claim's handlers
-	report   *Report  // the store's hints on when to claim next, from the current claim, or nil
-	slots    Slots    // the worker's capacity during the current claim
-	// hurry subscribes to the notification that a job which others wait for has become due, so that the worker ends its
-	// pause between two claims. It can be nil.
+	// guards are callbacks that the worker calls before it starts each job of the current claim. They give a store in
+	// another process a way to stop the job's handler.
+	guards []Guard
+	report *Report // the store's hints on when to claim next, from the current claim, or nil
+	slots  Slots   // the worker's capacity during the current claim
+	// hurry subscribes to the notification that tells a pausing worker to claim at once. The store sends it when an
+	// urgent job becomes due, such as one whose result a caller is waiting for. hurry can be nil.
 	hurry Listen
 }
 
@@ -61,9 +66,11 @@ func NewObserver(connected func(Cancellations)) *Link {
 	return &Link{connected: connected, observer: true}
 }
 
-// Connect attaches the link to a store's [Host], which counts the jobs running in this process. The store calls Connect
-// for each claim, and uses the returned link for that claim. The result is nil if l is nil or comes from [NewObserver],
-// or if a user's store wrapper has already connected l to another store.
+// Connect attaches the worker's link to a store's [Host], which counts the jobs running in this process. The store
+// calls Connect for each claim, and uses the returned link for that claim.
+//
+// The result is l, or nil if the claim's jobs must not be counted. It is nil if l is nil, or comes from [NewObserver].
+// It is also nil if l is already attached to another store, which a user's store wrapper can cause.
 func (l *Link) Connect(host *Host, cancellations Cancellations) *Link {
 	if l == nil {
 		return nil
@@ -81,12 +88,12 @@ func (l *Link) Connect(host *Host, cancellations Cancellations) *Link {
 type Slots struct {
 	// Total is the maximum number of jobs that the worker runs at once.
 	Total int
-	// Free returns how many jobs the worker could start now. The store may lease that many even if the claim request's
-	// Max is lower, because slots become free while a claim waits. Free is nil if the request has passed through a
-	// user's store wrapper, which may rely on Max.
+	// Free returns how many jobs the worker could start now. The store may lease that many, even if the claim request
+	// has asked for fewer in its field Max, because jobs can finish while a claim waits. Free is nil if the request has
+	// passed through a user's store wrapper, which may rely on Max as a limit.
 	Free func() int
-	// Intake lets the store lease a job to the worker at the moment when the job is enqueued, without a claim. It can
-	// be nil. Such jobs can fill the worker slots that a waiting claim has asked to fill.
+	// Intake lets the store lease a job to the worker while it enqueues the job, without a claim. Such jobs use up the
+	// worker's capacity, so a claim that is waiting meanwhile may find no room left. Intake can be nil.
 	Intake Intake
 }
 
@@ -107,19 +114,20 @@ func (l *Link) Slots() Slots {
 	return l.slots
 }
 
-// A Limit identifies something in a queue that a running job occupies and other jobs may wait for: the concurrency
-// limit of its job kind (Trigger), or its order key, which makes jobs with the same key run one at a time. Only one of
-// Trigger and OrderKey is set, because a job shares its order key with the job that compensates for its failure, which
-// has another kind.
+// A Limit identifies a concurrency restriction that can keep due jobs of a queue waiting. It is either the concurrency
+// limit of a job kind (Trigger), or an order key (OrderKey), whose jobs run one at a time.
+//
+// Only one of the two fields is set, because an order key can span kinds: a failed job shares its key with the job that
+// compensates for the failure.
 type Limit struct {
 	Scope    countersign.Scope
 	Trigger  string
 	OrderKey string
 }
 
-// NamedLimits is the one [Limit] value that stands for all named limits, the concurrency and rate limits that several
-// job kinds share, and for all keys that they count separately. So any job with a named limit counts as freeing
-// capacity in NamedLimits when it ends.
+// NamedLimits is a placeholder [Limit] for all named limits together. A named limit is a concurrency or rate limit that
+// several job kinds can share. The worker does not tell these limits or their keys apart. So when a job with any named
+// limit ends, the worker assumes that jobs waiting for any named limit may now start.
 var NamedLimits = Limit{}
 
 // A Report is what the store has learnt about the queue during a claim, besides the leased jobs. A busy worker, which
@@ -134,13 +142,13 @@ type Report struct {
 	HasMore bool
 	// UntilToken is the time until a rate limit lets the next due job start, or 0 if no job waits for a rate limit.
 	UntilToken time.Duration
-	// Full is the set of exhausted limits that keep due jobs waiting: the job kinds at their concurrency limit, the
-	// order keys (which let one job run at a time) that waiting jobs need, and [NamedLimits] if any limit that several
-	// kinds share is exhausted.
+	// Full is the set of limits that are used up and keep due jobs waiting. An entry is a job kind at its concurrency
+	// limit, or an order key, whose jobs run one at a time. The entry [NamedLimits] stands for any limit that several
+	// kinds share.
 	Full map[Limit]bool
-	// Fragile is the set of leased jobs whose completion the worker must store at once, because a crash would cost more
-	// than running them again. They are in their last attempt, run isolated from other jobs, or compensate for a failed
-	// job.
+	// Fragile is the set of leased jobs whose completion the worker must store at once, and not in a later batch.
+	// Losing their completion in a crash would cost more than a retry. A job is in the set if it is in its last
+	// attempt, runs isolated from other jobs, or compensates for a failed job.
 	Fragile map[Job]bool
 }
 
@@ -170,8 +178,9 @@ func (l *Link) TakeReport() *Report {
 // notification arrives. Call leave to unsubscribe when you stop waiting.
 type Listen func() (woken <-chan struct{}, leave func())
 
-// OfferHurry gives the worker a way to subscribe to the notification that a job which others wait for has become due.
-// The worker then ends its pause between two claims early. The store calls OfferHurry for each claim.
+// OfferHurry saves the function with which the worker subscribes to notifications of urgent due jobs. An example is a
+// job whose result a caller is waiting for. A notification makes the worker end its pause between two claims early. The
+// store calls OfferHurry for each claim.
 func (l *Link) OfferHurry(listen Listen) {
 	if l == nil {
 		return
@@ -181,8 +190,9 @@ func (l *Link) OfferHurry(listen Listen) {
 	l.hurry = listen
 }
 
-// ListenForHurry returns a channel that is closed when a job which others wait for becomes due, so that the worker
-// should claim at once. Call leave to unsubscribe. The channel is nil if the store has not called [Link.OfferHurry].
+// ListenForHurry returns a channel that is closed when the worker should stop pausing and claim at once. That happens
+// when an urgent job becomes due, such as one whose result a caller is waiting for. Call leave to unsubscribe. The
+// channel is nil if the store has not called [Link.OfferHurry].
 func (l *Link) ListenForHurry() (woken <-chan struct{}, leave func()) {
 	l.mu.Lock()
 	listen := l.hurry
@@ -202,7 +212,8 @@ type Lease struct {
 	Number uint64
 }
 
-// Leases lets a worker look up the jobs that a store has leased to it, in the queues that its claim has covered.
+// Leases lets a worker look up which jobs are leased to it, for example after the reply to a claim was lost. The lookup
+// covers the same queues as that claim.
 type Leases struct {
 	Worker string // the worker's name as the store has received it; a store wrapper may have changed it
 	Find   func(ctx context.Context) ([]Lease, error)
@@ -219,8 +230,8 @@ func (l *Link) OfferLeases(leases Leases) {
 	l.leases = leases
 }
 
-// Leases returns the means to look up the worker's leased jobs, as the store has last passed it to [Link.OfferLeases].
-// The result is the zero value if the store has never called that method.
+// Leases returns the lookup with which the worker finds its leased jobs after the reply to a claim was lost. The store
+// provides that lookup with [Link.OfferLeases]. Before that, the result is the zero value.
 func (l *Link) Leases() Leases {
 	l.mu.Lock()
 	defer l.mu.Unlock()

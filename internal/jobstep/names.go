@@ -27,9 +27,9 @@ type Kind string
 
 // The kinds of records (receipts) that are stored for the steps of a job.
 const (
-	Result Kind = "step"  // the value that a step has returned, also if it is a call to another system
+	Result Kind = "step"  // the value that a step has returned, including a step that calls another system
 	Sleep  Kind = "sleep" // the duration of a job's sleep, in nanoseconds; workflows store no such record
-	Call   Kind = "call"  // a [Note], which says whether a call to another system may have happened
+	Call   Kind = "call"  // a [Note] on whether a step may already have called another system
 )
 
 const (
@@ -54,8 +54,7 @@ func Namespace(scope countersign.Scope) countersign.Namespace {
 	return countersign.Namespace{EventStore: scope.EventStore, Name: scope.Namespace}
 }
 
-// Scope returns the queue whose jobs store the results of their steps in the namespace ns. It is the inverse of
-// [Namespace].
+// Scope returns the job queue that a namespace of stored workflow steps belongs to. It is the inverse of [Namespace].
 func Scope(ns countersign.Namespace) countersign.Scope {
 	if ns.Name == ApplicationNamespace {
 		return countersign.Scope{EventStore: ns.EventStore, Application: true}
@@ -82,8 +81,9 @@ func Parse(effect string) (kind Kind, name string, ok bool) {
 	return kind, name, true
 }
 
-// IsReservedEffect reports whether effect, the name of an action in a receipt's key, has the prefix that the library
-// reserves for workflow steps. That includes kinds of steps that later releases add.
+// IsReservedEffect reports whether the name effect is reserved for the stored records of workflow steps. effect is the
+// Effect field of a [receipt.Key]. Only its prefix is checked, so the kinds of steps that later releases add are
+// reserved too.
 func IsReservedEffect(effect string) bool { return strings.HasPrefix(effect, effectPrefix) }
 
 // IsStep reports whether key identifies a receipt (a stored outcome) that the library has written for a job's step or
@@ -121,9 +121,9 @@ const globalIDTag = "countersign/occurrence-global/v1"
 // GlobalID returns the idempotency key under which other systems know a job: a hash of the store's id and the job's id.
 func GlobalID(storeID, job string) string { return digest.Of(globalIDTag, storeID, job) }
 
-// IsRandomID reports whether a job's idempotency id has the form of [crypto/rand.Text], like the ids that the library
-// generates. An id of another form may be enqueued a second time, even if a store wrapper or a remote client says that
-// the id is random.
+// IsRandomID reports whether a job's idempotency id looks like the random ids that the library generates with
+// [crypto/rand.Text]. The store may skip its duplicate check only for such an id. An id of another form may be a
+// duplicate, even if a store wrapper or a remote client flags it as random.
 func IsRandomID(id string) bool {
 	const alphabet, shortest = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567", 26
 	return len(id) >= shortest && strings.Trim(id, alphabet) == ""
@@ -133,9 +133,9 @@ func IsRandomID(id string) bool {
 // handler after a job has failed for good.
 const GiveUpSuffix = ":give-up"
 
-// CheckRecordable returns a [*countersign.MalformedError] if a job's kind (trigger) or idempotency id is reserved for
-// the jobs that the store itself enqueues: children of workflows, compensations and clean-up jobs. Call it before
-// enqueuing a job that comes from another program.
+// CheckRecordable returns a [*countersign.MalformedError] if a job uses a reserved kind (trigger) or idempotency id.
+// Call it before enqueuing a job that comes from another program. The reserved names are those of the jobs that the
+// store itself enqueues: children of workflows, compensations for failed jobs, and clean-up jobs.
 func CheckRecordable(trigger, id string) error {
 	if _, _, isChild := ParseChildID(id); isChild {
 		return &countersign.MalformedError{Field: "idempotency id", Reason: "is that of a flow's child: choose another one"}

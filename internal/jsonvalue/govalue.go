@@ -20,12 +20,14 @@ func Marshal(value any) ([]byte, error) {
 // CheckExported returns an error if t is a struct whose data would all be lost in JSON, because none of its fields is
 // exported. If t is a pointer, slice, array or map, it checks the element type.
 func CheckExported(t reflect.Type) error {
-	const deepest = 8 // the most element types to follow; ends the loop for a recursive type, such as type T []T
+	// deepest limits how many nested pointer, slice, array or map types the loop unwraps. Without it, the loop would
+	// never end for a recursive type, such as type T []T.
+	const deepest = 8
 	for range deepest {
 		switch reflect.Zero(reflect.PointerTo(t)).Interface().(type) {
 		case json.Marshaler, encoding.TextMarshaler, interface{ ProtoMessage() }:
-			// These types lose no data: a marshaler encodes itself, and only an empty protobuf message lacks exported
-			// fields.
+			// Accept these types without checking their fields. A marshaler writes its own JSON, and a protobuf message
+			// without exported fields has no data to lose.
 			return nil
 		}
 		switch t.Kind() {
@@ -55,9 +57,9 @@ func checkFields(t reflect.Type) error {
 	return nil
 }
 
-// Unmarshal is like [json.Unmarshal], but does not round large integers. Where the target has the type any, an integer
-// whose digits a float64 would change becomes a [json.Number]. All other numbers there become float64, also in the same
-// document. into must point to a zero value.
+// Unmarshal is like [json.Unmarshal], but does not round large integers that it decodes into a value of type any. An
+// integer whose digits a float64 would change becomes a [json.Number] there. Other numbers still become float64, even
+// in the same document. into must point to a zero value.
 func Unmarshal(doc []byte, into any) error {
 	if isFlat(reflect.TypeOf(into)) || !hasWideInteger(doc) {
 		return json.Unmarshal(doc, into)
@@ -87,8 +89,8 @@ func isFlat(t reflect.Type) bool {
 
 func isScalar(kind reflect.Kind) bool { return kind <= reflect.Complex128 || kind == reflect.String }
 
-// restoreFloats converts the [json.Number] values that the JSON decoder has stored in interfaces inside v back to
-// float64, except for those that [withFloats] keeps to avoid rounding or overflow.
+// restoreFloats converts each [json.Number] that is held in an interface inside v to a float64. It leaves a number
+// unconverted if the conversion would change an integer's digits, or overflow.
 func restoreFloats(v reflect.Value) {
 	if !v.IsValid() || !mayHoldInterface(v.Type()) {
 		return

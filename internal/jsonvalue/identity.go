@@ -204,8 +204,8 @@ func AppendNumber(dst, raw []byte) []byte {
 	return appendSum(dst, exponent, shift)
 }
 
-// longExponent is the number of digits from which [appendSum] adds to a JSON number's exponent digit by digit, because
-// the sum may overflow an int64.
+// longExponent is the length, in digits, from which a JSON number's exponent is too long for int64 arithmetic.
+// [appendSum] adds to such an exponent digit by digit.
 const longExponent = 18
 
 // appendSum appends exponent + shift in decimal. exponent is the text after a number's "e", and can have any length.
@@ -229,8 +229,8 @@ func appendSum(dst, exponent []byte, shift int) []byte {
 		}
 		return strconv.AppendInt(dst, n+int64(shift), 10)
 	}
-	// The exponent is now so long that its magnitude exceeds any value of shift, so exponent + shift has the exponent's
-	// sign.
+	// Write the sign of the sum first. It is the exponent's sign, because such a long exponent has a greater magnitude
+	// than any shift.
 	if negative {
 		dst = append(dst, '-')
 		shift = -shift

@@ -373,7 +373,7 @@ type Tree struct {
 
 	// Buffers that [Tree.AppendIdentity] reuses between calls when it writes the canonical encoding of a value.
 	members   []member     // a stack of the members of the nested JSON objects that are being encoded
-	unescaped []byte       // a stack of the unescaped member names, for names that have escapes
+	unescaped []byte       // holds the decoded text of member names with escapes while their object is encoded
 	caser     *cases.Caser // folds the case of strings for comparison; nil until it is first needed
 	folded    []byte
 }
@@ -442,8 +442,8 @@ func (t *Tree) name(start, end int, escaped bool) {
 	t.pending.NameStart, t.pending.NameEnd, t.pending.NameEscaped = int32(start), int32(end), escaped
 }
 
-// fewNodes is the number of nodes from which a Tree's Nodes slice, when it is full, grows to its estimated final size
-// in one allocation. Growing the slice step by step with append would allocate five times as much memory.
+// fewNodes is the length below which a Tree's Nodes slice grows by plain append. A longer slice grows to its estimated
+// final size in one allocation, because repeated appends would allocate five times as much memory.
 const fewNodes = 32
 
 // maxValues returns an upper bound for the number of JSON values in rest, the unparsed remainder of a valid document.
@@ -517,7 +517,7 @@ func (t *Tree) shadow(object int32) {
 	for c := first; c < end; c = t.Nodes[c].Next {
 		name := t.Name(c, t.names[0])
 		if t.Nodes[c].NameEscaped {
-			t.names[0] = name // keep the scratch buffer, which Name may have grown
+			t.names[0] = name // save the buffer with the unescaped name for reuse, because it may have grown
 		}
 		slot := int(maphash.Bytes(seed, name) & uint64(size-1))
 		for table[slot] != 0 && !t.sameName(table[slot], c) {

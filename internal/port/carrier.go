@@ -6,19 +6,24 @@ import "reflect"
 // internal API of the storage engine, without adding an exported method. The engine's Store and Tx embed a Carrier, and
 // so does store.Wrapper. Go promotes the Carrier's unexported method to each type that embeds one of these.
 type Carrier struct {
-	port      Port // the storage engine's internal API; nil if the store is not built on package engine
-	isChecked bool // [CheckWrapper] must not inspect the store inside this wrapper: see [Pass]
+	port Port // the storage engine's internal API; nil if the store is not built on package engine
+	// isChecked marks one of the library's own store wrappers, made with [Pass]. [CheckWrapper], which rejects wrappers
+	// that hide the storage engine, accepts such a wrapper without looking inside.
+	isChecked bool
 	layer     layer
-	host      reflect.Type // the type engine.Store or engine.Tx if that type has created this Carrier, or else nil
+	// host is the type that has created this Carrier, engine.Store or engine.Tx. It is nil in the Carrier of any other
+	// type, such as a wrapper.
+	host reflect.Type
 }
 
-// A layer classifies a store or transaction value by whose code its calls pass through before they reach the shared
-// storage engine: only this library's, a third-party backend's, or a user's wrapper's.
+// A layer says who can intercept the calls to a store or transaction before they reach the storage engine. That is only
+// this library, a third-party database backend, or a user's wrapper.
 type layer int
 
 const (
-	// builtIn means that calls pass through this library's code only. The value is the storage engine's own Store or
-	// Tx, a backend that embeds [Unwrapped], or the store.Database of such a backend.
+	// builtIn means that no user or third-party code can intercept calls to the store or transaction. It applies to the
+	// storage engine's own Store and Tx, to a database backend that is marked with [Unwrapped], and to the
+	// store.Database of such a backend.
 	builtIn layer = iota
 	outside       // a database backend that embeds the storage engine but not [Unwrapped], such as a third party's
 	wrapped       // a user's wrapper around a store or transaction, which may intercept its calls
@@ -26,13 +31,15 @@ const (
 
 func (c Carrier) carried() Carrier { return c }
 
-// Carry returns the Carrier that the storage engine's Store or Tx embeds, so that [Of] can find its internal API p. The
-// type parameter Host is that embedding type.
+// Carry returns a Carrier that holds p, the storage engine's internal API. The engine's Store and Tx embed the result,
+// so that other packages of the library can get p from them with [Of]. Host is the embedding type.
 func Carry[Host any](p Port) Carrier { return Carrier{port: p, host: reflect.TypeFor[Host]()} }
 
-// Unwrapped marks the type T, which embeds it, as a database backend that hides none of the storage engine's data, so
-// that the library may bypass T and call the engine directly. A wrapper that embeds T inherits the marker, but its type
-// argument is still T and not the wrapper's type, so the wrapper does not count as marked.
+// Unwrapped is a marker that a database backend of type T embeds to declare that it hides none of the storage engine's
+// data. The library may then bypass the backend's methods, and call the engine directly.
+//
+// The marker counts only for T itself. A user's wrapper that embeds the backend has another type, and so is never
+// bypassed.
 type Unwrapped[T any] struct{}
 
 func (Unwrapped[T]) unwrappedType() reflect.Type { return reflect.TypeFor[T]() }
@@ -41,13 +48,13 @@ func (Unwrapped[T]) unwrappedType() reflect.Type { return reflect.TypeFor[T]() }
 // records that a user's wrapper may intercept calls.
 func Wrap(db any) Carrier { return Carrier{port: Of(db), layer: wrapped} }
 
-// Copy returns the Carrier for one of the library's own types that forwards to db and overrides none of its methods.
-// That type then gives access to the internal engine API of db, and counts as a user's wrapper only if db does.
+// Copy returns a Carrier that gives the same access to the storage engine's internal API as the store db does. It is
+// for the library's own types that only forward calls to db. Such a type counts as a user's wrapper only if db does.
 func Copy(db any) Carrier { return Carrier{port: Of(db), layer: layerOf(db)} }
 
-// Pass returns the Carrier for one of the library's own wrappers around db, which gives access to the internal engine
-// API of db. [CheckWrapper] accepts that wrapper without inspecting db, so use Pass only if db was checked already, or
-// needs no check.
+// Pass returns the Carrier that one of the library's own wrappers around the store db embeds. It gives access to the
+// storage engine's internal API behind db. It also exempts the wrapper from [CheckWrapper], which rejects wrappers that
+// hide the engine. So use Pass only if db has passed that check, or needs none.
 func Pass(db any) Carrier { return Carrier{port: Of(db), layer: wrapped, isChecked: true} }
 
 func carrierOf(db any) Carrier {
@@ -73,9 +80,12 @@ func Require[P Port](db any) (P, error) {
 	return p, nil
 }
 
-// IsUnwrapped reports whether only this library's code stands between db and the storage engine: db is the engine's own
-// Store or Tx, a backend that embeds [Unwrapped], or the store.Database of such a backend. Check it before a fast path
-// that skips a store method, because a user's wrapper could override that method to hide data.
+// IsUnwrapped reports whether the store or transaction db is one of the library's own, with no user or third-party code
+// around it. Check it before a fast path that skips a store method, because a user's wrapper could override that method
+// to hide data.
+//
+// It is true for the storage engine's own Store and Tx, for a backend that embeds [Unwrapped], and for the
+// store.Database of such a backend.
 func IsUnwrapped(db any) bool { return layerOf(db) == builtIn }
 
 // HasWrapper reports whether the store db is a wrapper that is built on store.Wrapper. It is false for a wrapper that
@@ -91,10 +101,10 @@ func OfBackend(db any) Port {
 	return Of(db)
 }
 
-// layerOf classifies the store or transaction db as one of the library's own, a third-party backend's, or a user's
-// wrapper. The embedded [Carrier] records a class, but a wrapper that embeds a backend inherits that backend's Carrier,
-// so layerOf also checks the dynamic type of db. It recognises a third-party backend by its embedding engine.Store or
-// engine.Tx directly.
+// layerOf reports whether the store or transaction db is the library's own, a third-party backend, or a user's wrapper.
+// A type that embeds engine.Store or engine.Tx directly and lacks the [Unwrapped] marker counts as a third-party
+// backend. layerOf must check the dynamic type of db, because a wrapper that embeds a backend inherits the backend's
+// [Carrier], and so would look like that backend.
 func layerOf(db any) layer {
 	c := carrierOf(db)
 	if c.port == nil {
@@ -112,15 +122,15 @@ func layerOf(db any) layer {
 	return wrapped
 }
 
-// markOf returns the type argument T of the [Unwrapped] marker that db embeds, directly or through other types, or nil
-// if db has no such marker.
+// markOf returns the type of the database backend in db that has allowed the library to bypass its methods, or nil if
+// there is none. A backend of type T allows that by embedding the marker [Unwrapped] with T as its type argument.
 func markOf(db any) reflect.Type {
 	marked, ok := db.(interface{ unwrappedType() reflect.Type })
 	if !ok {
 		return nil
 	}
-	// The call panics if db embeds the marker through a nil pointer, while another embedded store provides its Carrier.
-	// Treat such a db as unmarked.
+	// Return nil if the call below panics. It does so if db embeds the marked backend as a nil pointer, and uses
+	// another embedded store instead.
 	defer func() { _ = recover() }()
 	return marked.unwrappedType()
 }

@@ -19,9 +19,11 @@ const (
 )
 
 // WhileUnknown calls send, and retries while it is unknown whether the request has taken effect
-// ([countersign.ErrUnknownOutcome]): at most times more calls, and only until ctx ends. The request must have an id
-// that makes it safe to repeat. Only a success, [countersign.ErrRefused] or [countersign.ErrConflict] tells what became
-// of the first request. After any other error the outcome stays unknown. It does not retry once the store is closed.
+// ([countersign.ErrUnknownOutcome]). The request must have an id that makes it safe to repeat. The argument times is
+// the maximum number of retries. Retries also stop when ctx ends or the store is closed.
+//
+// The outcome is known once a retry succeeds, or returns [countersign.ErrRefused] or [countersign.ErrConflict]. After
+// any other error, it stays unknown.
 func WhileUnknown[R any](ctx context.Context, times int, send func() (R, error)) (R, error) {
 	res, err := send()
 	if !errors.Is(err, countersign.ErrUnknownOutcome) {

@@ -34,7 +34,8 @@ func Call(ctx context.Context, limit time.Duration, err *error, handler func(ctx
 		}
 	}()
 	*err = handler(ctx)
-	// If the error's Unwrap or Is method panics, make it do so here, where the panic is recovered.
+	// Call the Unwrap and Is methods of the handler's error once here, where a panic in them is recovered. Otherwise
+	// such a panic would crash the code that inspects the error later.
 	_ = IsNever(*err) || errors.Is(*err, ErrStuck)
 	if *err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		*err = stoppedAfter(limit, *err)
@@ -128,8 +129,8 @@ type HandOver struct {
 	takeOver func(err error)
 	overdue  *timer.Timer
 	unwatch  func() bool
-	// isRunning is set while a handler runs. Whoever clears it decides who continues the caller's work: the caller's
-	// goroutine if the handler has returned in time, and otherwise a new goroutine that calls takeOver.
+	// isRunning is set while a handler runs. The handler's return and the timeout race to clear it, so that only one
+	// goroutine continues the caller's work. If the timeout wins, that is a new goroutine, which calls takeOver.
 	isRunning atomic.Bool
 }
 
@@ -152,8 +153,8 @@ func (h *HandOver) Call(handler func(ctx context.Context) error) (err error) {
 	}
 	defer func() { h.handOver(err) }() // if the handler calls runtime.Goexit, continue in a new goroutine
 	Call(h.ctx, h.limit, &err, handler)
-	// If the timeout has fired, treat this handler as stuck now, so that the timer's callback can't abandon the next
-	// handler by mistake.
+	// If the timer has fired just as the handler returned, treat this handler as stuck. Otherwise the timer's callback
+	// could run late, and abandon the next handler by mistake.
 	if hasFired := !h.overdue.Stop(); hasFired {
 		h.handOver(ErrStuck)
 	}
@@ -185,9 +186,11 @@ func ForHandler(ctx context.Context) context.Context {
 // message or job.
 func IsForHandler(ctx context.Context) bool { return handlertx.CallerOf(ctx).IsHandler }
 
-// InLeasedTx runs body in a transaction begun by inTx, for a caller that holds a lease on its work. It sets
-// [handlertx.Caller].IsLeased, which lets the database server abort the transaction at the context's deadline. The
-// context of body lacks that flag, because no lease protects a transaction that a handler begins on another store.
+// InLeasedTx runs body in a transaction that the database server may abort at the deadline of ctx. inTx begins that
+// transaction. Use InLeasedTx for leased work, which another process may take over after the deadline.
+//
+// The permission to abort ([handlertx.Caller].IsLeased) is removed from the context of body, because the lease does not
+// cover transactions that a handler begins on another store.
 func InLeasedTx[T any](
 	ctx context.Context,
 	inTx func(ctx context.Context, body func(ctx context.Context, tx T) error) error,
@@ -213,8 +216,8 @@ func (s *Starvation) Watch(ctx context.Context) context.Context {
 	return handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.Waits = &s.waits })
 }
 
-// Explains reports whether the handler's error comes from a wait for a store that others kept busy, so that the attempt
-// should not count.
+// Explains reports whether the handler has failed with err because other requests kept the store busy. Such a failure
+// should not count as one of the job's attempts.
 func (s *Starvation) Explains(err error) bool {
 	return !s.IsOwnFault() && !IsNever(err) && isStarved(&s.waits, err)
 }
@@ -227,9 +230,9 @@ func isStarved(waits *handlertx.Waits, err error) bool {
 // held. That would happen in each attempt.
 func (s *Starvation) IsOwnFault() bool { return s.waits.ForItself.Load() }
 
-// InBackground marks ctx as background work, for a caller that limits the number of its handlers but does not pass them
-// a context from [Starvation.Watch]. Transactions with the marked context wait for the database in the same queue as
-// those of jobs, so that a backlog can't fill the wait queue of foreground requests.
+// InBackground returns a context whose transactions count as background work. They wait for the database in the same
+// queue as the transactions of jobs, so that a backlog can't fill the wait queue of foreground requests. The caller
+// must limit how many handlers it runs. A context from [Starvation.Watch] already counts as background work.
 func InBackground(ctx context.Context) context.Context {
 	if handlertx.CallerOf(ctx).Waits != nil {
 		return ctx
@@ -263,8 +266,9 @@ type holding struct {
 	hasAsked atomic.Bool // the handler has requested the write lock again while it holds that lock
 }
 
-// Run calls body, the function of a transaction that holds the database's write lock. If body requests that same lock
-// again and then fails on a wait for the store, Run records that the handler has deadlocked with itself.
+// Run calls body inside a transaction that holds the database's write lock, and detects whether the handler deadlocks
+// with itself. That is the case if body requests the same lock again, and then fails because the store is busy.
+// [Starvation.IsOwnFault] then returns true.
 func (h *Holder) Run(ctx context.Context, body func() error) error {
 	waits := handlertx.CallerOf(ctx).Waits
 	if waits == nil {

@@ -26,18 +26,21 @@ type Lease struct {
 	held  context.Context // the handlers' context, which [Hold] has returned; it ends with the lease
 	busy  chan struct{}   // a semaphore that is full while the lease is being renewed, and after Close
 
-	// stall keeps the lease alive while a transaction of this process blocks its renewal. A database with a single
-	// writer sets it when a renewal requests the write lock. It is nil before.
+	// stall keeps the lease from expiring while a transaction of this process holds the database's only write lock,
+	// which blocks renewals. It is nil until a renewal has requested such a lock.
 	stall atomic.Pointer[Stall]
-	// joined says that the latest renewal attempt has requested the write lock of a database with a single writer.
+	// joined says that the latest attempt to renew the lease has queued for the database's only write lock, as on
+	// SQLite.
 	joined atomic.Bool
 
 	mu      sync.Mutex
 	asked   time.Time     // when the latest successful claim or renewal was sent
 	renewed chan struct{} // closed by the next successful renewal; nil until [Lease.Ready] waits for one
-	expiry  *timer.Timer  // ends an unrenewed lease; nil until the first renewal is due, as most leases end sooner
-	renewal *timer.Timer  // fires when the next renewal is due, and calls [Lease.keep] to send it
-	err     error         // the error of the latest attempt to renew the lease; nil after a success
+	// expiry is the timer that ends the lease if it is not renewed in time. It is nil until the first renewal is due,
+	// because most leases are closed before that.
+	expiry  *timer.Timer
+	renewal *timer.Timer // fires when the next renewal is due, and calls [Lease.keep] to send it
+	err     error        // the error of the latest attempt to renew the lease; nil after a success
 
 	isClosed bool
 }
@@ -99,14 +102,14 @@ func (l *Lease) keep() {
 	select {
 	case l.busy <- struct{}{}:
 	default:
-		return // the lease is closed: Close fills l.busy and never empties it
+		return // don't renew a closed lease; Close takes the semaphore l.busy and never releases it
 	}
 	defer func() { <-l.busy }()
 	l.mu.Lock()
 	if l.expiry == nil && !l.isClosed {
 		l.expiry = timer.AfterFunc(l.left(), l.expire)
 	}
-	pause := l.untilRenewal() // a call of Renewed may have postponed the renewal since the timer was set
+	pause := l.untilRenewal() // the time until the next renewal; positive if the lease was renewed meanwhile
 	l.mu.Unlock()
 	failed := pause <= 0 && l.held.Err() == nil && !l.renew(l.held)
 	if failed {
@@ -115,7 +118,7 @@ func (l *Lease) keep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if failed && l.held.Err() == nil && l.joined.Load() && l.isStalled() {
-		pause = min(pause, stallPoll) // retry soon, because the database's other writers will wait for this renewal
+		pause = min(pause, stallPoll) // retry the renewal soon, because other writers will have to wait for it
 	} else {
 		l.stall.Load().leave(l)
 	}
@@ -184,8 +187,8 @@ func (l *Lease) expire() {
 	}
 }
 
-// isStalled reports whether the lease stays alive past its expiry, because a transaction of this process has blocked
-// its renewal by holding the database's only write lock: see [Stall]. The caller holds l.mu.
+// isStalled reports whether a transaction of this process blocks the lease's renewal by holding the database's only
+// write lock. Nobody can take the lease over meanwhile, so it must not expire: see [Stall]. The caller holds l.mu.
 func (l *Lease) isStalled() bool { return l.stall.Load().protects(l, time.Now().Add(l.left())) }
 
 func (l *Lease) lose(cause error) {
@@ -231,8 +234,8 @@ func Urgent(ctx context.Context) context.Context {
 	return context.WithValue(ctx, urgencyKey{}, urgency{isUrgent: true})
 }
 
-// NotUrgent returns a context that undoes [Urgent], so that its requests queue for the database like any others. Use it
-// for a request that would delay other urgent ones.
+// NotUrgent returns a context whose requests wait for the database in the normal order, even if [Urgent] has given ctx
+// priority. Use it for a request that would delay urgent ones, such as lease renewals.
 func NotUrgent(ctx context.Context) context.Context {
 	return context.WithValue(ctx, urgencyKey{}, urgency{})
 }
@@ -242,8 +245,8 @@ func NotUrgent(ctx context.Context) context.Context {
 func IsUrgent(ctx context.Context) bool { return urgencyOf(ctx).isUrgent }
 
 const (
-	// catchUpTime is the longest that other writers wait, after a transaction has freed the database's write lock, for
-	// the lease renewals that the transaction has delayed.
+	// catchUpTime limits how long delayed lease renewals have priority over other writers. It counts from the moment
+	// when the transaction that blocked the renewals frees the database's write lock.
 	catchUpTime = time.Second
 	// stallPoll is how often a lease whose renewal is blocked by the database's write lock checks whether it still is.
 	stallPoll = 50 * time.Millisecond
@@ -257,8 +260,8 @@ type Stall struct {
 	began    time.Time       // when the latest user transaction got the database's write lock
 	locked   bool            // a user's transaction holds the database's write lock now
 	renewing map[*Lease]bool // the leases whose renewals are waiting for the database's write lock
-	late     map[*Lease]bool // the leases that are still unrenewed after a user's transaction has delayed them
-	caughtUp chan struct{}   // closed when no lease renewal that a transaction has delayed is pending any more
+	late     map[*Lease]bool // the leases whose renewals the last user transaction blocked, until they are renewed
+	caughtUp chan struct{}   // closed when all lease renewals that the last user transaction blocked are done
 	deadline time.Time       // when other writers stop waiting for the delayed lease renewals
 }
 
@@ -272,7 +275,9 @@ func (s *Stall) Join(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if ctx.Err() != nil {
-		return // the renewal attempt is over, so nobody would unregister the lease with s.leave
+		// Don't register the lease as waiting for the write lock. Its renewal attempt has already ended, so nothing
+		// would remove the registration.
+		return
 	}
 	if s.renewing == nil {
 		s.renewing = map[*Lease]bool{}
@@ -336,8 +341,9 @@ func (s *Stall) AwaitRenewals(ctx context.Context) {
 	}
 }
 
-// protects reports whether lease l must stay alive past expiry, because its renewal is blocked by a transaction that
-// got the database's write lock before expiry. s can be nil.
+// protects reports whether lease l must stay alive although its time is up at expiry. That is the case while its
+// renewal is blocked by a transaction that got the database's write lock before expiry. The protection lasts up to
+// [catchUpTime] beyond that transaction. s can be nil.
 func (s *Stall) protects(l *Lease, expiry time.Time) bool {
 	if s == nil {
 		return false

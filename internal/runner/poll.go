@@ -59,12 +59,12 @@ func WithGrace(ctx context.Context, grace time.Duration) (context.Context, conte
 	}
 }
 
-// Retry is a policy for retrying the write that stores a handler's result. With the zero value, both the attempts and
-// the pauses between them end when the context passed to [Retry.Do] does.
+// Retry is a policy for retrying the write that stores a handler's result. With the zero value, [Retry.Do] stops as
+// soon as its context ends, whether it is writing or pausing.
 type Retry struct {
-	// AttemptTimeout, unless it is 0, gives each write attempt its own timeout, and keeps the caller's context from
-	// cancelling the attempt. If that context ends during a pause, one last attempt follows. Use it with the context of
-	// a [Lease], which ends while the store may still accept the handler's result.
+	// AttemptTimeout is the timeout of each write attempt. If it is not 0, the end of the caller's context does not
+	// cancel an attempt, and one last attempt follows if that context ends during a pause. Set it when writing under a
+	// [Lease], because the store may still accept the handler's result after the lease's context has ended.
 	AttemptTimeout time.Duration
 
 	// FinishPause lets the pause between two write attempts run to its end even if the context ends. The store then has
@@ -87,7 +87,7 @@ func (r Retry) Do(ctx context.Context, write func(ctx context.Context) error) er
 		}
 		_ = backoff.Sleep(pausing)
 		if ctx.Err() != nil && r.AttemptTimeout == 0 {
-			return err // another attempt would only replace the write's error with the context's error
+			return err // don't retry: the attempt would fail with the context's error, and hide the write's error
 		}
 	}
 }
@@ -128,13 +128,13 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// slowPoll is the duration from which one poll of the store counts as slow. If a [Wait] times out during such a poll,
-// it returns the store's error, and not the message that the awaited event has not happened yet.
+// slowPoll is the duration from which one poll of the store counts as slow. If a [Wait] times out during a slow poll,
+// the database may be at fault, so the Wait returns the store's error unchanged.
 const slowPoll = time.Second
 
-// A Wait polls the store until an awaited event has happened or the context ends. Such a timeout is normal, but the
-// store's error for it advises checking the database. A Wait replaces that misleading text with its field Pending,
-// unless the store was slow or has never answered.
+// A Wait polls the store until a condition is met or the context ends, and gives a timeout a helpful error text. The
+// store's own timeout error advises checking the database, which misleads if the condition just was not met in time. So
+// a Wait uses the text in its field Pending instead, unless the store was slow or has never answered.
 type Wait struct {
 	// Pending is the error text for a wait that times out. It says what has not happened, such as "eventlog: no event
 	// has come".
@@ -143,9 +143,9 @@ type Wait struct {
 	hasAnswer bool // at least one poll of the store has succeeded during this wait
 }
 
-// Look calls poll, which must read the store without blocking, and returns its error. If that error comes from the end
-// of ctx, and not from a slow or unresponsive store, its text is replaced with w.Pending, which says what the caller
-// was still waiting for.
+// Look calls poll once, and returns its error. poll must read the store without blocking. If poll fails because ctx has
+// ended, the error gets the text w.Pending, which says what the caller was waiting for. The error stays unchanged if
+// the store was slow or has never answered.
 func (w *Wait) Look(ctx context.Context, poll func() error) error {
 	wasOver := ctx != nil && ctx.Err() != nil
 	began := time.Now()
@@ -170,8 +170,9 @@ type Condition struct {
 	// wait.
 	Tolerate func(err error) bool
 
-	// KeepsContextError makes the wait return the context's error as it is, without the explanatory text in
-	// [Wait].Pending, if the context ends between two polls. Set it if callers may compare that error with ==.
+	// KeepsContextError makes [Wait.Until] return the plain context error if the context ends between two polls. By
+	// default, that error is wrapped in a text that says what was awaited. Set it if callers may compare the error with
+	// ==.
 	KeepsContextError bool
 
 	// Store is the store or transaction that Check reads. If it is a transaction and the wait times out, the error adds
@@ -214,9 +215,11 @@ func (w *Wait) poll(ctx context.Context, c Condition) error {
 	}
 }
 
-// StillPending replaces the text of err with pending, which says what the caller was still waiting for, if the end of
-// ctx has caused err. The result matches all that err does in [errors.Is] and [errors.As], but unwraps to the context's
-// error, so that a log of the whole error chain does not blame the store for an ordinary timeout.
+// StillPending rewords a timeout or cancellation error to say what the caller was waiting for. If the end of ctx has
+// caused err, the result has the text pending. Otherwise err is returned unchanged.
+//
+// The result still matches err in [errors.Is] and [errors.As]. But it unwraps to the context's error, so that a log of
+// the whole error chain does not blame the store for an ordinary timeout.
 func StillPending(ctx context.Context, pending string, err error) error {
 	if err == nil || ctx == nil || ctx.Err() == nil || !errors.Is(err, ctx.Err()) {
 		return err
@@ -238,14 +241,15 @@ func (e *pendingError) Is(target error) bool { return errors.Is(e.ofStore, targe
 
 func (e *pendingError) As(target any) bool { return errors.As(e.ofStore, target) }
 
-// ErrNested matches store.ErrNestedTransaction, for the packages that can't import package store.
+// ErrNested means that a store was called from inside one of its own transactions. store.ErrNestedTransaction matches
+// it in [errors.Is], so that packages which can't import package store can detect that error.
 var ErrNested = errors.New("the call was made inside a transaction")
 
 const waitAfterCommit = "wait after the commit, with the store and a context from outside the transaction's function"
 
-// ExplainWaitInTx replaces the text of store.ErrNestedTransaction for a call that waits for something to happen in the
-// store. The original text advises passing the transaction to the call, but a waiting call fails in a transaction too.
-// Other errors, and nil, are returned unchanged.
+// ExplainWaitInTx rewords store.ErrNestedTransaction to say that a call can't wait for other work inside a transaction.
+// The original text advises passing the transaction to the call, which does not help a call that waits. Other errors,
+// and nil, are returned unchanged.
 func ExplainWaitInTx(err error) error {
 	if !errors.Is(err, ErrNested) {
 		return err
@@ -253,9 +257,9 @@ func ExplainWaitInTx(err error) error {
 	return &waitInTxError{ofStore: err}
 }
 
-// A waitInTxError says that a call can't wait for other work inside a transaction. It matches all that the store's
-// original error does in [errors.Is] and [errors.As], but does not unwrap, so that no log shows that error's misleading
-// advice to pass the transaction.
+// A waitInTxError says that a call can't wait for other work inside a transaction. It matches the store's original
+// error, ofStore, in [errors.Is] and [errors.As]. It has no Unwrap method, so that logs don't show the misleading
+// advice in the original error's text.
 type waitInTxError struct{ ofStore error }
 
 func (e *waitInTxError) Error() string {

@@ -19,9 +19,9 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// Late is implemented by the stand-in for a savepoint on a database that has none. If a handler rejects its message,
-// that stand-in stores the rejection only later, after once.In has returned. Settlement tells whether the rejection has
-// been committed.
+// Late is an interface for finding out whether a handler's rejection of a message has been committed, on a database
+// without savepoints. There the rejection is stored late, after once.In (which runs the handler) has returned. The
+// storage engine's substitute for a savepoint implements Late.
 type Late interface {
 	Settlement() *countersign.Settlement
 }
@@ -49,9 +49,9 @@ type Frame struct {
 	isUndone atomic.Bool // this call's savepoint was rolled back, which also undid the calls nested in it
 }
 
-// Push adds a frame to the stack for a new call of once.In, and returns the context for calls that nest inside that
-// call. It returns a nil frame if the new call would not nest: another call is running, and ctx does not derive from
-// that call's context.
+// Push adds a frame for a new call of once.In, which runs a message's handler under a savepoint. It returns the context
+// that nested calls must use. The frame is nil if the new call would overlap a running call without being nested in it,
+// that is, if ctx does not derive from the running call's context.
 func (s *Stack) Push(ctx context.Context) (context.Context, *Frame) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -77,7 +77,8 @@ func (f *Frame) Pop() {
 	f.stack.top = f.parent
 }
 
-// Savepoint creates a savepoint in the frame's transaction. It implements [driver.Savepointer].
+// Savepoint creates a savepoint in the database transaction that f belongs to, so that a handler's writes can be rolled
+// back. It implements [driver.Savepointer].
 func (f *Frame) Savepoint(ctx context.Context) (context.Context, driver.Savepoint, error) {
 	return f.stack.savepointer.Savepoint(ctx)
 }
@@ -91,8 +92,8 @@ func (f *Frame) IsUndone() bool {
 	return f != nil && (f.isUndone.Load() || f.parent.IsUndone())
 }
 
-// IsCommitted reports whether the writes that the frame's call of once.In has left in the transaction are known to be
-// committed: no enclosing savepoint was rolled back, and the transaction has committed.
+// IsCommitted reports whether the outcome of the message handler that ran in this frame is known to be committed. That
+// requires that the transaction has committed, and that no enclosing savepoint was rolled back.
 func (f *Frame) IsCommitted() bool {
 	return !f.parent.IsUndone() && f.stack.settlement.Settled()
 }
