@@ -64,9 +64,10 @@ type Table struct {
 	Partition Partition
 }
 
-// A Partition says which rows of a table belong together, for a driver that shards rows over servers. Other drivers
-// ignore it. A partition is named by the values of some text columns. Rows with the same such values are in one
-// partition, whatever their table. So are rows that could conflict in a unique index.
+// A Partition is a table's shard key, for a driver that spreads rows over several servers. Other drivers ignore it. The
+// values of some text columns name a row's partition (shard). Rows that have the same values in those columns are in
+// one partition, even if they are in different tables. Rows that could conflict in a unique index are always in one
+// partition.
 //
 // With the zero Partition, all rows of the table are in the common partition. That partition holds definitions and
 // store-wide properties, which requests of every partition read and few requests change.
@@ -75,11 +76,13 @@ type Partition struct {
 	// never change.
 	Names []int
 
-	// EmptyIsCommon puts a row into the common partition if its value in the last column of Names is empty.
+	// EmptyIsCommon makes an exception to sharding by Names. A row whose last Names column is empty goes into the
+	// common partition, which holds the store-wide data.
 	EmptyIsCommon bool
 
-	// Parent is set instead of Names if each row belongs to the partition of a parent row in the table Parent. The
-	// column at position ParentKey holds the parent row's primary key, and is a part of the child row's primary key.
+	// Parent is the parent table, if each row is stored in the same partition (shard) as its parent row. Names is then
+	// not set. ParentKey is the position of the column that holds the parent row's primary key. That column is a part
+	// of the child row's primary key.
 	Parent    *Table
 	ParentKey int
 }
@@ -105,8 +108,8 @@ type Index struct {
 	Columns []int // positions in Table.Columns
 	Unique  bool
 
-	// Without is the position of a column that makes the index partial: the index has only the rows with nil in that
-	// column, such as the outbox messages that have no recorded outcome yet. 0 means that the index is not partial.
+	// Without makes the index partial, like WHERE column IS NULL. It is the position of that column in the table, or 0
+	// if the index is not partial. For example, an index can have only the outbox messages without a recorded outcome.
 	Without int
 }
 
@@ -156,16 +159,17 @@ type Query struct {
 	Descending bool  // return the rows in descending index order
 	Columns    []int // positions of the columns to return; nil means all columns
 
-	// Merged makes the query return the rows of all look-ups (sets of query parameters) as one list, sorted by the
-	// index's columns after the first Equal. These sort columns are always among the returned columns. [Read].Limit
-	// then applies to all look-ups together. In SQL, that is a UNION ALL of the look-ups with one more ORDER BY and
-	// LIMIT.
+	// Merged makes a read that runs the query with several sets of parameters (look-ups) return one sorted list. In
+	// SQL, that is a UNION ALL of the look-ups with one more ORDER BY and LIMIT. So [Read].Limit applies to the whole
+	// list. The list is sorted by the index's columns, leaving out the first Equal ones, which a look-up fixes. The
+	// query always returns these sort columns.
 	Merged bool
 
-	// MaxBytes limits the size of a read's result; 0 is no limit. The read ends with the row that makes the total size
-	// of the Text and Bytes values exceed MaxBytes, as [BytesOf] counts it. The total covers the returned columns of
-	// all look-ups, in the order of the result. That last row is still returned, so a large row can't stop a reader.
-	// End the read neither sooner nor later, because the engine learns from [Read.Cut] whether there can be more rows.
+	// MaxBytes limits the size of a read's result; 0 is no limit. The driver adds up the lengths of the returned Text
+	// and Bytes values with [BytesOf], row by row in the order of the result. There is one total for all of
+	// Read.LookUps. The row that takes the total above MaxBytes is the last row returned, so a large row can't stop a
+	// reader. End the read neither sooner nor later, because the engine learns from [Read.Cut] whether there can be
+	// more rows.
 	MaxBytes int
 
 	// Lock locks the rows that the query finds. Until this transaction ends, no other one can lock or change them.
@@ -177,9 +181,9 @@ type Query struct {
 	// LOCKED. A driver that can't skip rows may wait.
 	Skip bool
 
-	// Durable says that callers act on the rows that the query finds, by acknowledging or sending messages. So outside
-	// of a transaction, the driver returns these rows only if they are as durable as a commit that has returned. A
-	// driver whose readers never see less durable rows can ignore Durable.
+	// Durable forbids a read outside of a transaction to return rows that a crash or a failover could still undo. The
+	// rows must be as durable as a commit that has returned. The engine sets Durable where callers acknowledge or send
+	// messages because of these rows. A driver whose readers never see less durable rows can ignore Durable.
 	Durable bool
 }
 
@@ -209,18 +213,23 @@ func (q *Query) Single() bool {
 // the query locks rows, the driver may sort LookUps first, so that all transactions take their locks in one order.
 type Read struct {
 	*Query
-	LookUps Rows // one row of parameters per look-up: the values of the Equal columns, then of the After columns
+	// LookUps has the query's parameters, one row for each run (look-up) of the query. A row has the values for the
+	// Query.Equal columns that must be equal, and then the cursor for the next Query.After columns.
+	LookUps Rows
 	Limit   int  // the maximum number of rows to return for each look-up; 0 is no limit
 	Found   Rows // the result rows, in the order of the look-ups, and for each look-up in the order of the index
 
-	// Until is nil, or has an upper bound for each look-up (row of LookUps). The engine does not need rows with a
-	// greater value in the query's first After column, which is an Integer. Until is a hint, which a driver can ignore.
-	// It helps a database whose scans step over deleted rows, or whose rows cross a network: an idle outbox relay uses
-	// it to leave out timers that are due far in the future.
+	// Until is an optional hint that lets a driver end an index range scan early. It is nil, or has one inclusive upper
+	// bound for each set of query parameters in LookUps. The bound applies to the range's first column (the first After
+	// column), which is an Integer. The engine does not need rows above the bound, but a driver can still return them.
+	//
+	// The hint helps a database whose scans step over deleted rows, or whose rows cross a network. For example, an idle
+	// outbox relay uses it to leave out timers that are due far in the future.
 	Until []int64
-	// Below is an optional hint like Until, for a Text column. It has an exclusive upper bound for each look-up (row of
-	// LookUps): the engine does not need rows with this or a greater value in the query's first After column. An empty
-	// string sets no bound for its look-up.
+	// Below is an optional hint that lets a driver end a range scan over a Text column early. It has one exclusive
+	// upper bound for each set of query parameters in LookUps, where "" sets no bound. The bound applies to the range's
+	// first column (the first After column). The engine does not need rows at or above the bound, but a driver can
+	// still return them.
 	Below []string
 
 	// Brief asks for a short lock timeout, because other requests share this transaction or wait for it. From this read
@@ -230,15 +239,15 @@ type Read struct {
 	// locked row then holds up unrelated requests. A driver whose transactions run one after another can ignore Brief.
 	Brief bool
 
-	// Eager says that this read must not starve while it waits for its row locks, because work that is due, such as a
-	// job or an outbox message, depends on it. Even if other transactions keep writing the same rows, this transaction
-	// must get its turn, and must hold the locks when Read returns. The exception is a read that also sets Brief, which
-	// asks for a short lock timeout. A driver whose lock waits are fair can ignore Eager.
+	// Eager asks for a fair wait for row locks, because a due job or outbox message depends on this read. The read must
+	// get its locks even if other transactions keep writing the same rows, and must hold them when Read returns. That
+	// does not apply if Brief also asks for a short lock timeout. A driver whose lock waits are always fair can ignore
+	// Eager.
 	Eager bool
 
-	// Unconfirmed, unless it is nil, allows a Durable query to return rows that are not durable yet, such as rows that
-	// a standby has not confirmed. A driver that returns such rows stores true in Unconfirmed. A driver can ignore this
-	// permission.
+	// Unconfirmed, if not nil, lets the driver return rows that are not durable yet, even if Query.Durable is set. An
+	// example is a row that a standby has not confirmed. If the driver returns such rows, it stores true in
+	// Unconfirmed. A driver can ignore Unconfirmed, and return only durable rows.
 	Unconfirmed *atomic.Bool
 }
 
@@ -313,8 +322,8 @@ const (
 type Change struct {
 	Kind  Kind
 	Table *Table
-	// Set has the positions of the columns that an Update sets. If one of them is in an index, then every column of
-	// that index is in Set or in the primary key.
+	// Set has the positions of the columns that an Update sets. An Update that sets an indexed column supplies that
+	// index's whole new entry: each column of the index is in Set or in the primary key.
 	Set []int
 }
 
@@ -367,10 +376,11 @@ type Tx interface {
 	DeleteAll(ctx context.Context, t *Table, key ...any) (int, error)
 
 	// Reserve takes an exclusive lock on a name, like an advisory lock, and waits while another transaction holds it.
-	// The name stands for a row that does not exist yet, and so can't be locked. If NUL bytes divide the name into
-	// three parts or more, the second and third parts name its [Partition]. The name has at most [MaxNameBytes]. It
-	// stays reserved until the transaction ends, and the same transaction can reserve it again. A driver can reserve a
-	// hash of the name instead.
+	// The engine uses it in place of a row lock, for a row that does not exist yet. The lock lasts until the
+	// transaction ends, and the same transaction can take it again.
+	//
+	// The name has at most [MaxNameBytes], and a driver can lock a hash of it instead. For sharding, split the name at
+	// NUL bytes. If there are three parts or more, the second and third name the lock's [Partition].
 	Reserve(ctx context.Context, name string) error
 
 	// Notify sends a notification after the commit to the callers of [Driver.Watch] in all processes. The notification
@@ -383,17 +393,18 @@ type Tx interface {
 type Guesser interface {
 	Tx
 
-	// Guess executes the writes only if the rows in same are unchanged. After it succeeds, the transaction's body
-	// returns at once, so a driver can commit in the same round trip. If a row in same is not exactly what it was or is
-	// locked, or if a row to insert exists already, Guess writes nothing and returns false. The transaction then
-	// continues as if Guess had not been called.
+	// Guess is a compare-and-swap: it executes the writes only if the rows listed in same are unchanged in the
+	// database. It writes nothing and returns false if such a row differs or is locked, or if a row to insert exists
+	// already. The transaction then continues as if Guess had not been called. After a successful Guess, the
+	// transaction's body returns at once, so a driver can commit in the same round trip.
 	Guess(ctx context.Context, same []Same, writes ...Write) (bool, error)
 }
 
-// A LooseGuesser is a [Guesser], a transaction with conditional writes, that can compare only the first columns of a
-// row, as [Same].Compared asks. That matters for owners, the stateful objects of package durable, because outbox relays
-// keep their leases in the owner's row. With any other Guesser, most commits of an owner with outbox messages must read
-// first.
+// A LooseGuesser is a transaction whose compare-and-swap writes ([Guesser]) can ignore changes in a row's last columns.
+// [Same].Compared says how many columns to compare.
+//
+// That saves reads for owners, the stateful objects of package durable. Outbox relays change an owner's row when they
+// lease its messages. So with a plain Guesser, most commits of an owner with outbox messages must read the row first.
 type LooseGuesser interface {
 	Guesser
 
@@ -407,12 +418,15 @@ type LooseGuesser interface {
 type Same struct {
 	Table *Table
 	Rows
-	Lock bool // the conditional write also fails if another transaction has locked one of the rows
+	// Lock makes Guesser.Guess also refuse to write if another transaction has locked one of these rows.
+	Lock bool
 
-	// Compared, with Lock, is how many of the first columns of each row must be unchanged for the conditional write to
-	// succeed. 0 means all columns. An Update of these rows sets each later column only if that column is nil once the
-	// row is locked, like COALESCE(stored, given) in SQL. The driver may return false from Guess if only some of the
-	// later columns that the Update sets have a stored value.
+	// Compared limits the check of a compare-and-swap write to the first Compared columns of each row. 0 checks all
+	// columns. It is used together with Lock.
+	//
+	// An Update of these rows must not overwrite a value in an unchecked column. It sets such a column only if the
+	// column is nil once the row is locked, like COALESCE(stored, given) in SQL. If some of the unchecked columns to
+	// set have a value and others are nil, Guess may return false instead.
 	Compared int
 }
 
@@ -450,11 +464,12 @@ type Driver interface {
 	// and skips locked rows is exempt, because it is a poll.
 	Transact(ctx context.Context, body func(ctx context.Context, tx Tx) error) error
 
-	// Watch is called before a caller waits for writes of other processes. It returns how long the caller should wait
-	// before it polls again. The driver can start listening for notifications, and then calls heard with each text of
-	// [Tx.Notify], and with "" if it may have missed some. A waiting caller notices only at its next poll that the
-	// driver was closed. If that can take long, call heard with "" when the driver is closed. Watch returns the same
-	// errors as Writable.
+	// Watch returns the interval at which to poll the database, and may start listening for notifications. The engine
+	// calls it before waiting for writes of other processes. Watch returns the same errors as Writable.
+	//
+	// A driver that listens calls heard with each text of [Tx.Notify], and with "" if it may have missed some. A
+	// waiting caller notices only at its next poll that the driver was closed. If that can take long, call heard with
+	// "" when the driver is closed.
 	Watch(ctx context.Context, heard func(text string)) (time.Duration, error)
 }
 

@@ -39,9 +39,9 @@ type Tx struct {
 // Telemetry returns the store's telemetry, or nil.
 func (t Tx) Telemetry() countersign.Telemetry { return t.telemetry }
 
-// Join returns the operations of s bound to a transaction that somebody else commits, such as one that a user has
-// begun. For a backend's InTx, use [InTx]. The results of these operations are provisional until the caller has
-// committed the transaction and called committed.
+// Join returns a [Tx] that runs the operations of the store s inside an already open transaction, such as a user's. The
+// caller commits that transaction, and then calls committed. Until then, the results of the operations are provisional.
+// To implement a backend's InTx method, use [InTx] instead.
 //
 // db is a driver that works inside the transaction. Its Transact calls the body without committing, its Writable
 // returns [store.ErrTxDone] after the transaction has ended, and its Watch returns [store.ErrNestedTransaction].
@@ -53,7 +53,8 @@ func (t Tx) Telemetry() countersign.Telemetry { return t.telemetry }
 func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx, committed func()) {
 	base := s.base
 	if base == nil {
-		base = New(db, Options{}).base // s is closed, which the calls of db will report
+		// The store s is closed. Use an empty stand-in, and let the calls of db return the error.
+		base = New(db, Options{}).base
 	}
 	process := base.process
 	var pending txn.Notices

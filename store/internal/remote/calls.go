@@ -47,9 +47,9 @@ func (c *Calls) Enter(ctx context.Context) error {
 	return nil
 }
 
-// EnterAgain counts background work as a running call, so that closing the store waits for it. The work may outlive the
-// call that starts it, and may start while the store is closing. EnterAgain returns a context that ends when the store
-// is closed. If the store is closed and no call is running, it counts nothing and returns nil.
+// EnterAgain registers background work, so that closing the store waits for it. Unlike Enter, it also succeeds while
+// the store is closing, and the work may outlive the call that starts it. The returned context ends when Close is
+// called. If the store is closed and no call is running, EnterAgain registers nothing and returns nil.
 func (c *Calls) EnterAgain() context.Context {
 	c.lock()
 	defer c.mu.Unlock()
@@ -127,10 +127,10 @@ func Patient(ctx context.Context, limit time.Duration) (context.Context, context
 	}
 }
 
-// Unanswered corrects the error of a database command that ran with a context from [Patient]. That context times out by
-// cancellation, so the client reports [context.Canceled], and a caller would mistake a silent server for its own
-// shutdown. So the result does not match context.Canceled unless the caller's ctx was cancelled. It matches everything
-// else that err does.
+// Unanswered keeps a database command's timeout from looking like a cancellation by the caller. A context from
+// [Patient] times out by being cancelled, so the command fails with [context.Canceled]. Unless ctx itself was
+// cancelled, Unanswered wraps such an error so that errors.Is no longer matches context.Canceled. All other matches of
+// err remain.
 func Unanswered(ctx context.Context, err error) error {
 	if !errors.Is(err, context.Canceled) || errors.Is(ctx.Err(), context.Canceled) {
 		return err
@@ -138,8 +138,8 @@ func Unanswered(ctx context.Context, err error) error {
 	return &unansweredError{err}
 }
 
-// An unansweredError says that a database server did not answer in time. For errors.Is, it matches all that the wrapped
-// error does, except [context.Canceled].
+// An unansweredError says that a database server did not answer in time. It hides [context.Canceled] in the wrapped
+// error from errors.Is, so that the timeout is not mistaken for a cancellation. Other wrapped errors still match.
 type unansweredError struct{ err error }
 
 func (e *unansweredError) Error() string { return "no answer in time: " + e.err.Error() }

@@ -9,13 +9,13 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
-// A Teller sends wake-up notifications to other processes in the background, after the commits that they announce. It
-// merges notifications of many commits that have the same text. A notification may get lost, because whoever waits for
-// one also polls.
+// A Teller sends wake-up notifications to other processes in the background, after a transaction has committed. If many
+// commits request the same notification text, it sends that text once. A notification may get lost, which is harmless
+// because its receivers also poll.
 //
-// A Teller pauses after each send. A text that commits request in a steady stream is sent only every streamPause,
-// because its receivers are busy and find their work anyway. That delays no other text. If each commit instead waits
-// for the receiver's response, the stream dries up during such a pause, and the text is sent at once.
+// A Teller pauses after each send. It also throttles a text that is requested constantly to one send per streamPause,
+// because busy receivers find their work without it. Other texts are not delayed. The throttling ends as soon as the
+// requests stop, so a writer that waits for a response to each commit does not wait for a whole streamPause.
 type Teller struct {
 	mu      sync.Mutex
 	topics  []*topic // the notification texts that wait to be sent, or were sent recently
@@ -35,21 +35,21 @@ type topic struct {
 // as long as the send took.
 const minPause, maxPause = 5 * time.Millisecond, 50 * time.Millisecond
 
-// While commits keep requesting notifications, the minimum pause between two sends grows by pauseStep after each pause,
-// up to busyPause.
+// The minimum pause between two sends of notifications grows under load. It grows by pauseStep after each send, up to
+// busyPause, for as long as commits keep requesting notifications.
 const pauseStep, busyPause = time.Millisecond / 2, 20 * time.Millisecond
 
-// These constants throttle a notification that is requested in a steady stream: it is sent only every streamPause. A
-// notification counts as a stream if at least minStream commits have requested it since it was last sent, and the last
-// request was recent: within streamGap, and in the second half of the time since the send.
+// These constants throttle a notification that commits request constantly, to one send per streamPause. Throttling
+// needs at least minStream requests since the last send. The latest request must also be younger than streamGap, and
+// younger than half of the time since that send.
 const (
 	minStream   = 3
 	streamGap   = busyPause / 2
 	streamPause = 100 * time.Millisecond
 )
 
-// Tell queues told, the notification texts of a commit, and returns at once. A background goroutine passes the texts to
-// send, even while the store is closing.
+// Tell queues a commit's notification texts, given in told, and returns at once. A background goroutine delivers them
+// by calling send, even while the store is closing.
 func (l *Teller) Tell(calls *Calls, told []string, send func(ctx context.Context, told []string)) {
 	if len(told) == 0 {
 		return
@@ -99,16 +99,16 @@ func (l *Teller) take(isClosing bool) (due []string, isOver bool) {
 	return due, !l.sending
 }
 
-// isHeldBack reports whether the notification must wait, because commits request it in a steady stream and it was sent
-// less than streamPause ago.
+// isHeldBack reports whether throttling delays this notification. That is so if commits keep requesting it at short
+// intervals, and it was last sent less than streamPause ago.
 func (t *topic) isHeldBack(now time.Time) bool {
 	waited := now.Sub(t.sentAt)
 	isInStream := t.told >= minStream && now.Sub(t.toldAt) < min(streamGap, waited/2)
 	return isInStream && waited < streamPause
 }
 
-// run is the loop of the sending goroutine: it sends the notifications that are due and pauses, until none is waiting.
-// The context open ends when the store is closed, and then run no longer pauses.
+// run is the goroutine that sends queued notifications. It pauses after each send, and returns when none is queued. The
+// parameter open is a context that ends when the store is closed. From then on, run sends without pausing.
 func (l *Teller) run(open context.Context, calls *Calls, send func(ctx context.Context, told []string)) {
 	defer calls.Leave()
 	for floor := minPause; ; floor = min(floor+pauseStep, busyPause) {

@@ -105,8 +105,8 @@ func (a *Acts) listOldest(ctx context.Context, within period, cursor string, lim
 	return rows, next, err
 }
 
-// listNewest returns a page of audit log entries, newest first. The cursor holds the positions of the previous page's
-// last and first entries, whose distance helps to estimate how far back to read.
+// listNewest returns a page of audit log entries, newest first. The cursor holds the time and key of the previous
+// page's oldest entry, and then of its newest. The time between the two is an estimate of how far back to read.
 func (a *Acts) listNewest(ctx context.Context, within period, cursor string, limit int) (rows []schema.ActRow, next string, err error) {
 	backward := table.Backward[schema.ActRow]{PositionOf: positionOf, Read: a.between}
 	switch {
@@ -118,7 +118,8 @@ func (a *Acts) listNewest(ctx context.Context, within period, cursor string, lim
 		rows, err = backward.Last(ctx, within.since, before, top, limit)
 	case within.until != highestPosition:
 		top := within.until
-		top[0] += time.Hour.Microseconds() // without a previous page, guess that a page of entries spans an hour
+		// This is the first page. To estimate how far back to read, assume that a page of entries spans an hour.
+		top[0] += time.Hour.Microseconds()
 		rows, err = backward.Last(ctx, within.since, within.until, top, limit)
 	default:
 		rows, err = readActs(ctx, a, lastActs, within.since, limit)
@@ -135,7 +136,7 @@ func cursorOf(row schema.ActRow) string { return fmt.Sprintf("%d.%d", row.At.Uni
 
 func (a *Acts) between(ctx context.Context, after, before table.Position, limit int) ([]schema.ActRow, error) {
 	if after[2] < 0 && after[1] > math.MinInt64 {
-		// The entry with exactly this time and key sorts after the position, so start one key earlier to include it.
+		// The lower bound is inclusive here, but the query finds only greater keys. So start one key earlier.
 		after[1]--
 	}
 	rows, err := readActs(ctx, a, actsAfter, after, limit)

@@ -38,8 +38,9 @@ func (e *Events) AppendEvents(ctx context.Context, req eventlog.AppendEvents) (_
 	return appended, nil
 }
 
-// append validates and encrypts the events of req, and writes them. It starts again if the definitions of event types
-// and constraints change meanwhile. bind builds the request for the batcher. req must have passed its Check.
+// append validates and encrypts the events of req, and writes them to the event log. It starts again if the definitions
+// of event types and constraints change meanwhile. bind wraps the validated events in the request to write, and can add
+// a deduplication receipt. The caller must have called req.Check.
 func (e *Events) append(ctx context.Context, req eventlog.AppendEvents, bind func(*eventrules.Prepared) *appendRequest) (*appendRequest, error) {
 	if req.Sequence.Named() == Feed {
 		return nil, errFeed
@@ -102,8 +103,9 @@ func (e *Events) begin(ctx context.Context, ns countersign.Namespace) (context.C
 	return telemetry.Begin(ctx, e.telemetry, countersign.Operation{Name: countersign.AppendEvents, Kind: ns.EventStore})
 }
 
-// mustPrepareAgain reports whether an append that failed with err should be validated and tried again: the definitions
-// of event types and constraints have changed, or the index that enforces unique constraints must be completed first.
+// mustPrepareAgain reports whether a failed append of events should be validated again and retried. That is so if err
+// says that the event type or constraint definitions have changed, or that a unique constraint's index is not built
+// yet.
 func mustPrepareAgain(err error) bool {
 	return errors.Is(err, eventrules.ErrDefinitionsChanged) || errors.Is(err, eventrules.ErrIndexIncomplete)
 }
@@ -121,8 +123,8 @@ type appendRequest struct {
 
 	plan receiptrules.Plan
 	err  error
-	// indexIncomplete is set if the request's receipt was already stored, and the index that enforces the unique
-	// constraints of the receipt's event sequence is not fully built.
+	// indexIncomplete is set if the request is a duplicate of an earlier append, and the event sequence's index for
+	// unique constraints is not fully built yet.
 	indexIncomplete bool
 	// from is the event sequence's next event number before the transaction. Access it atomically, because the caller
 	// may give up and read it while the transaction runs.
@@ -153,8 +155,8 @@ func (a *appendRequest) Key() (receipt.Key, bool) {
 // Partition implements [txn.Request]. Appends are sharded by their namespace.
 func (a *appendRequest) Partition() string { return txn.NamespacePartition(a.namespace()) }
 
-// LockName implements [txn.Request]. The name identifies the event sequence or, for a request without events, the job's
-// action that it records.
+// LockName returns a name that is equal for requests that need the same database lock. For an append, it names the
+// event sequence. For a request that only records a job's completed action, it names that job and action.
 func (a *appendRequest) LockName() string {
 	if q, ok := a.Sequence(); ok {
 		return notice(q)
@@ -174,9 +176,9 @@ func (a *appendRequest) Bytes() int {
 	return a.prepared.Append.Size()
 }
 
-// decide works out what the request must write, or why it is refused, and stores that in a.plan and a.err. It also
-// applies the result to found, the known deduplication receipts, and to s, the in-memory state of the event sequence,
-// so that later requests of the same transaction see it.
+// decide checks one append request in memory. It stores the rows to write in a.plan, or the reason for a refusal in
+// a.err. It also updates found (the deduplication records) and s (the event sequence's state), so that later requests
+// in the same transaction see this one's result.
 func (a *appendRequest) decide(found receiptrules.Found, s *eventrules.Slice, changed, now time.Time) {
 	if s != nil {
 		atomic.StoreUint64(&a.from, s.Stored())
@@ -199,8 +201,8 @@ func (a *appendRequest) decide(found receiptrules.Found, s *eventrules.Slice, ch
 		return
 	}
 	if a.plan.AlreadyRecorded {
-		// The receipt may be that of another request in this transaction. Copy it, because
-		// that request's caller may return first and reuse its memory.
+		// This request is a duplicate, possibly of another request in this transaction. Copy the original's stored
+		// result, because the original's caller may return first and reuse that memory.
 		a.plan.Receipt = a.plan.Receipt.Clone()
 	}
 	if key, ok := a.Key(); ok {
@@ -283,17 +285,20 @@ type appendBatch struct {
 	appends   []*appendRequest
 	found     receiptrules.Found
 	sequences map[eventlog.Sequence]*openSequence
-	order     []*openSequence // the values of sequences, in the order of each one's first append in the batch
+	// order lists the batch's event sequences, in the order in which its requests first name them.
+	order []*openSequence
 }
 
 // An openSequence is the in-memory state of one event sequence while a batch appends to it.
 type openSequence struct {
 	touches []eventrules.Touch
-	touch   eventrules.Touch // the stored records that any of the appends depends on: the union of touches
+	// touch lists the unique-constraint entries and concurrency checks to read for all appends to this sequence.
+	touch   eventrules.Touch
 	key     int64
 	slice   eventrules.Slice
 	changed time.Time // when the definitions of event types and constraints last changed
-	claimed bool      // the unique-constraint entries that the appends depend on were already read
+	// claimed is set once the stored unique-constraint entries that the new events could conflict with have been read.
+	claimed bool
 }
 
 // executeAppends returns the transaction body that executes a batch of appends. If the database deletes a namespace in
@@ -361,9 +366,9 @@ func executeAppends(h *txn.Handle) txn.ExecuteFunc[*appendRequest] {
 	}
 }
 
-// readSequences locks the rows of the batch's event sequences. In the same call it reads the rows of their event
-// stores, the requests' deduplication receipts and, for sequences whose row keys are cached, the unique-constraint
-// entries that the appends depend on.
+// readSequences locks and reads the rows of the event sequences that the batch appends to. The same database call reads
+// the versions of the event definitions, and the requests' deduplication records. If a sequence's row key is cached,
+// the call also reads the unique-constraint entries that its new events could conflict with.
 func (b *appendBatch) readSequences(ctx context.Context, tx driver.Tx) error {
 	sequences := table.Find(schema.LockSequence)
 	stores := table.Find(schema.EventStoreByName)
@@ -424,8 +429,9 @@ func (b *appendBatch) readSequences(ctx context.Context, tx driver.Tx) error {
 	return nil
 }
 
-// reserveMissing takes a named lock for each event sequence of the batch that doesn't exist yet, and reports whether
-// there was any. Such a sequence has no row to lock, but the batch may rely on no other transaction creating it.
+// reserveMissing keeps other transactions from creating the event sequences that the batch needs and that don't exist
+// yet. They have no row to lock, so it takes an advisory lock on each name. It reports whether any sequence was
+// missing.
 func (b *appendBatch) reserveMissing(ctx context.Context, tx driver.Tx) (reserved bool, err error) {
 	var missing []string
 	for _, s := range b.order {
@@ -450,8 +456,9 @@ func (b *appendBatch) reservation(s eventlog.Sequence) string {
 	return "sequence\x00" + txn.NamespacePartition(s.Namespace) + "\x00" + s.Name
 }
 
-// readRecords reads what the appends are checked against: the unique-constraint entries that are not read yet and, for
-// each optimistic concurrency check, the highest number of a matching event.
+// readRecords reads the data needed to check the batch's new events for conflicts. For unique constraints, it reads the
+// entries that are not loaded yet. For each optimistic concurrency check, it reads the number of the newest event that
+// matches the check's filter.
 func (b *appendBatch) readRecords(ctx context.Context, tx driver.Tx) error {
 	for _, s := range b.order {
 		if !s.slice.Exists {

@@ -24,8 +24,8 @@ func CheckImport(ctx context.Context, r driver.Reader) error {
 	return err
 }
 
-// importChecks remembers that a store has found no unfinished import. An import begins only in an empty store, so the
-// store checks before its first read and before its first transaction, and not again after a check has passed.
+// importChecks remembers that the check for an unfinished data import has passed, once for reads and once for
+// transactions. A check that has passed is not repeated, because an import can only begin in an empty store.
 type importChecks struct{ read, transaction atomic.Bool }
 
 // A Target is a store that exported data can be imported into.
@@ -73,8 +73,9 @@ func (g importGuard) Read(ctx context.Context, reads ...*driver.Read) error {
 	return g.Driver.Read(ctx, reads...)
 }
 
-// Writable implements [driver.Driver]. It checks for an unfinished import before a request joins a batch, so that the
-// check's read has the caller's context, and does not count as waiting for other writers.
+// Writable returns an error if no transaction can begin, which includes an unfinished data import. Checking for the
+// import here, before the request is queued for a group commit, lets the check use the caller's context. It also keeps
+// the check's time out of the timeout for waiting for other writers.
 func (g importGuard) Writable(ctx context.Context) error {
 	if err := g.Driver.Writable(ctx); err != nil || g.joined || g.passed.transaction.Load() {
 		return err
@@ -88,8 +89,8 @@ func (g importGuard) Transact(ctx context.Context, body func(context.Context, dr
 		return g.Driver.Transact(ctx, body)
 	}
 	if g.joined {
-		// Check inside Transact, because the driver of a user's transaction may have to take its write lock before
-		// anything is read.
+		// In a user's transaction, check for an unfinished import only inside Transact. The driver may have to take the
+		// database's write lock before the first read.
 		return g.Driver.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
 			if err := g.checkTransaction(ctx, tx); err != nil {
 				return err

@@ -16,9 +16,10 @@ import (
 )
 
 var (
-	evidenceOf       = table.NewQuery(schema.EvidenceTable, "message_key", "", table.Confirmed)
-	lockEvidence     = table.With(evidenceOf, table.Locked)
-	peekEvidence     = table.With(evidenceOf) // takes no lock, and does not wait for a standby's confirmation
+	evidenceOf   = table.NewQuery(schema.EvidenceTable, "message_key", "", table.Confirmed)
+	lockEvidence = table.With(evidenceOf, table.Locked)
+	// peekEvidence reads a message's processing record without locking it, and without waiting for replication.
+	peekEvidence     = table.With(evidenceOf)
 	evidenceAfter    = table.NewQuery(schema.EvidenceTable, "", "message_key")
 	evidenceByExpiry = table.NewQuery(schema.EvidenceTable, "", "expires_at message_key")
 	refusedByExpiry  = table.NewQuery(schema.RefusedTable, "", "expires_at message_key delivery")
@@ -31,8 +32,8 @@ type Ledger struct {
 	batcher    txn.Executor
 	settlement *countersign.Settlement // tells whether the user's transaction has committed; nil outside of one
 	handle     *txn.Handle
-	// awaited caches the outbox messages whose outcomes consumed messages still wait for, as the latest pruning pass
-	// found them.
+	// awaited caches which outbox messages have a consumed message waiting for their outcome. The clean-up of old
+	// records fills this cache.
 	awaited atomic.Pointer[AwaitedHandoffs]
 }
 
@@ -57,8 +58,8 @@ type Cache struct {
 	mu      sync.Mutex
 	records map[string]cachedRecord
 
-	// leases detects abandoned leases on messages that were written while the clock was ahead. It has its own lock, so
-	// mu does not guard it.
+	// leases detects when a consumer has abandoned a message lease that ends too late, because the database's clock was
+	// ahead when the lease was written. It has its own lock, so mu does not guard it.
 	leases clockjump.Leases
 }
 

@@ -22,8 +22,9 @@ var (
 	readAllRows = checkpointQueries{observer: schema.ObserverByName, paged: schema.PagedOf, whole: checkpointOf, pages: schema.PagesOf, owner: schema.OwnerByID}
 )
 
-// Projections stores the checkpoints of projections (read models): how far each has read an object's events, and the
-// entries derived from them. It implements [projection.Store]. A nil *Projections behaves like a closed store.
+// Projections stores the checkpoints of projections (read models). A checkpoint holds how far a projection has read one
+// object's events, and the data that it has derived from them. Projections implements [projection.Store]. A nil
+// *Projections behaves like a closed store.
 type Projections struct {
 	db   driver.Driver
 	rows *txn.RowCache
@@ -58,9 +59,9 @@ func (p *Projections) ReadProgress(ctx context.Context, req projection.ReadProgr
 	return projection.Progress{Head: head, Checkpoint: stored.newest()}, err
 }
 
-// readCheckpoint reads a projection's checkpoint, and skips the extra rows (pages) of a large checkpoint unless req
-// needs them. It may read several times, but all returned rows come from the last read, so they are consistent. isPaged
-// reports that the checkpoint has pages, which req asked to skip.
+// readCheckpoint reads a projection's checkpoint. A large checkpoint stores its data in extra rows, called pages. If
+// there are pages and req.SkipPages is set, it leaves out the data and returns isPaged as true. All returned rows come
+// from one database read, so they are consistent.
 func (p *Projections) readCheckpoint(ctx context.Context, req projection.ReadProgress) (stored *storedCheckpoint, isPaged bool, err error) {
 	if req.SkipPages {
 		stored, err = readPagedHead.read(ctx, p.db, req.Projection, req.Owner)
@@ -87,8 +88,8 @@ func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveChe
 	if len(req.Steps) > 0 {
 		return p.change(ctx, req.Projection, func(ctx context.Context, tx driver.Tx) error { return saveIncrementally(ctx, tx, req) })
 	}
-	// Normally don't lock the projection's own row (its observer), or the checkpoints of all its source objects would
-	// wait for each other. Only a checkpoint so large that it is split into new page rows needs that lock.
+	// Don't lock the projection's own row, or saving its checkpoints for different objects would be serialised. The
+	// exception is a checkpoint so large that it must be split over several rows.
 	queries := checkpointQueries{observer: schema.ObserverByName, paged: lockPaged, whole: lockCheckpointHead}
 	if req.Fence != 0 && schema.SizeOfEntries(req.Checkpoint.Entries) > maxUnpagedBytes {
 		queries.observer = schema.LockObserver
@@ -97,8 +98,9 @@ func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveChe
 	return p.change(ctx, req.Projection, func(ctx context.Context, tx driver.Tx) error {
 		stored, err := queries.read(ctx, tx, req.Projection, req.Owner)
 		if err == nil && queries.owner == nil && stored.arePagesAhead() {
-			// The checkpoint's page rows are newer than its single row, but are void if their source object (the owner)
-			// was erased. Read again with the owner's row to find out.
+			// The checkpoint is stored both in one row and, in a newer version, split over several rows. The split
+			// version is invalid if the object that it was derived from has been erased. So read again, with that
+			// object's row.
 			withOwner := queries
 			withOwner.owner = schema.OwnerByID
 			stored, err = withOwner.read(ctx, tx, req.Projection, req.Owner)
@@ -136,8 +138,8 @@ func (p *Projections) DropProjection(ctx context.Context, name string) error {
 	})
 }
 
-// ReadLatest implements [projection.Store]. It returns the latest values of one stateful object (the owner) that were
-// written after the position req.After.
+// ReadLatest returns the current version of each named value that a stateful object (the owner) stores. It leaves out
+// the values that have not been written since the commit at position req.After. It implements [projection.Store].
 func (p *Projections) ReadLatest(ctx context.Context, req projection.ReadLatest) ([]durable.LatestValue, error) {
 	if err := p.check(ctx, req.Check()); err != nil {
 		return nil, err

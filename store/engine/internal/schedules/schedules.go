@@ -27,8 +27,8 @@ type Scheduler struct {
 	cache    *Cache
 	views    *jobqueue.Views
 	recorder Recorder
-	// own remembers the schedules that this program has set, to detect two calls that use the same id by mistake. A
-	// store shares it with its transactions.
+	// own remembers the schedules set through this store, to detect different schedules that use one id by mistake.
+	// The schedulers of a store and of its transactions share this list.
 	own *ownSchedules
 
 	problems *problems
@@ -45,8 +45,8 @@ func New(h *txn.Handle, cache *Cache, views *jobqueue.Views, recorder Recorder) 
 	}
 }
 
-// Join makes sc, the scheduler of a transaction, share its store's list of the schedules that this program has set.
-// parent is the store's scheduler.
+// Join makes a transaction's scheduler sc share the list of already set schedules with the store's scheduler, parent.
+// That list detects different schedules that use one id by mistake.
 func (sc *Scheduler) Join(parent *Scheduler) { sc.own = parent.own }
 
 // scheduleNotice returns the notification text that makes workers read their schedules again. It reaches the workers of
@@ -130,24 +130,26 @@ func (sc *Scheduler) List(ctx context.Context, scope countersign.Scope) ([]occur
 // A Recorder enqueues the jobs of schedules that are due. Package jobs implements it with the same batch code that
 // enqueues all other jobs.
 type Recorder interface {
-	// RegisterTriggers registers job kinds, like the method of [trigger.Store] with the same name.
+	// RegisterTriggers stores the definitions of job kinds (triggers), so that jobs of these kinds can be enqueued.
 	RegisterTriggers(ctx context.Context, req trigger.RegisterTriggers) (trigger.Registered, error)
-	// CachedTriggers returns the definitions of the registered job kinds among ids. They can come from a cache, so
-	// their revisions can be outdated.
+	// CachedTriggers returns the definitions of the job kinds with the given ids, and leaves out unregistered ones. The
+	// definitions can come from a cache, so they can be outdated.
 	CachedTriggers(ctx context.Context, eventStore string, ids []string) (map[string]jobqueue.CompiledTrigger, error)
 	// ReloadTriggers returns the newest definitions of the registered job kinds among ids, bypassing the cache.
 	ReloadTriggers(ctx context.Context, eventStore string, ids []string) (map[string]jobqueue.CompiledTrigger, error)
-	// Record enqueues the jobs of each recording in tx, and stores the results or the error in that recording. Record
-	// itself returns only database errors.
+	// Record enqueues the due jobs of several schedules in tx. Each element of recordings lists one schedule's jobs,
+	// and receives their results or the reason why they were refused. Record itself returns only database errors.
 	Record(ctx context.Context, tx driver.Tx, recordings []*Recording) error
 }
 
 // A Recording is a request to enqueue the jobs for one or more due times of one schedule, together with its results.
 type Recording struct {
-	Scope   countersign.Scope
-	Cause   countersign.Subject
-	Trace   string
-	Label   datasubject.Label // the schedule's data subject and tenant, as hashes for erasure
+	Scope countersign.Scope
+	Cause countersign.Subject
+	Trace string
+	// Label has the hashes of the person and tenant that the schedule is about, so that erasing their data finds the
+	// jobs.
+	Label   datasubject.Label
 	Records []queuerules.Prepared
 	// Triggers has the definitions of the job kinds that Records were validated against.
 	Triggers map[string]jobqueue.CompiledTrigger

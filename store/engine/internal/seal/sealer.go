@@ -25,9 +25,9 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// sealedMark is the first byte of encrypted data. JSON never begins with it. It is followed by the length of the data
-// subject (the person whose key was used), the data subject, the first 8 bytes of the key's SHA-256, a nonce, and the
-// AES-GCM ciphertext.
+// sealedMark is the first byte of an encrypted value, and tells it from plain JSON, which never begins with this byte.
+// The rest of the value is, in order: the length of the data subject's name, that name (the person whose key was used),
+// the first 8 bytes of the key's SHA-256, a nonce, and the AES-GCM ciphertext.
 const sealedMark = 1
 
 const (
@@ -47,11 +47,12 @@ type Sealer struct {
 	reader driver.Reader
 
 	inTx bool
-	// port gives access to the savepoints of a user's transaction. It is nil in a sealer made by Within, because
-	// once.In sets no savepoints in the engine's own transactions.
+	// port gives access to the savepoints of a user's transaction, so that the sealer notices a partial rollback. It is
+	// nil in the engine's own transactions (see Within), where users can't set savepoints.
 	port port.Port
-	// boundInTx is set once this transaction has read or written the row that ties the database to its key store. Until
-	// the commit, that knowledge holds only for the transaction: see noteBound.
+	// boundInTx is set once this transaction has read or written the row that records which key store the database
+	// uses. That row may still be rolled back, so the rest of the store relies on it only after the commit: see
+	// noteBound.
 	boundInTx atomic.Pointer[txBinding]
 }
 
@@ -66,8 +67,8 @@ func NewSealer(h *txn.Handle, keys *Keyring) *Sealer {
 	}
 }
 
-// A Keyring holds a store's source of encryption keys, a [countersign.KeyStore], with a cache of its keys. It also
-// remembers whether the database is known to belong to that key store.
+// A Keyring holds the service that provides encryption keys, a [countersign.KeyStore], and caches its keys. It also
+// remembers whether it has verified that this is the key store that the database was set up with.
 type Keyring struct {
 	store countersign.KeyStore // nil if encryption is off
 
@@ -94,8 +95,8 @@ func (s *Sealer) Within(tx driver.Tx) *Sealer {
 	return &Sealer{Keyring: s.Keyring, reader: tx, inTx: true}
 }
 
-// ask fetches the current encryption key of a person (data subject) from the key store, bypassing the cache. If there
-// is none, it has one created if create is set, and otherwise returns nil.
+// ask fetches the current encryption key of a person (data subject) from the key store, bypassing the cache. If the
+// person has no key, ask creates one if create is set, and otherwise returns nil.
 func (k *Keyring) ask(ctx context.Context, subject string, create bool) ([]byte, error) {
 	key, err := k.store.SubjectKey(ctx, subject, create)
 	if err == nil && len(key) != keyBytes && (create || key != nil) {
@@ -235,8 +236,8 @@ func parseCiphertext(data []byte) (ciphertext, bool) {
 
 var errDamaged = &store.UnusableError{Reason: "encrypted data is damaged"}
 
-// SealEvents returns the append request p with the content of each event that names a person (data subject) encrypted.
-// It does not modify p. Without a key store, the contents stay unencrypted.
+// SealEvents encrypts the content of each event in p that is about a person (data subject), with that person's key. It
+// returns the resulting append request, and does not modify p. Without a key store, it encrypts nothing.
 func (s *Sealer) SealEvents(ctx context.Context, p *eventrules.Prepared) (*eventrules.Prepared, error) {
 	if !slices.ContainsFunc(p.Append.Events, func(e eventlog.Event) bool { return e.Subject != "" }) {
 		return p, nil
