@@ -45,9 +45,11 @@ type claimBatcher struct {
 type pause struct {
 	holdsCompletions bool                   // job completions are not stored until the pause ends
 	full             map[jobhost.Limit]bool // the concurrency limits and order keys that keep due jobs waiting
-	slotFreed        chan struct{}          // gets a value when a finished job frees an entry of full
-	ended            chan struct{}          // closed when the pause ends, so delayed completions can be stored
-	stored           chan struct{}          // closed when all completions that the pause delayed are stored
+	// slotFreed ends the pause early. It gets a value when a finished job frees an order key or a concurrency slot that
+	// due jobs wait for.
+	slotFreed chan struct{}
+	ended     chan struct{} // closed when the pause ends, so delayed completions can be stored
+	stored    chan struct{} // closed when all completions that the pause delayed are stored
 
 	unstored int // how many job completions that this pause has delayed are not stored yet; guarded by claimBatcher.mu
 }
@@ -76,8 +78,9 @@ func (r *run) planPause(tasks []*task, report *jobhost.Report, took time.Duratio
 	return r.batcher.begin(report.Full, r.pace.hasPaid), length
 }
 
-// hasFullKind reports whether a claimed job falls under a limit that, by the store's report on the claim, keeps due
-// jobs waiting: the concurrency limit of its kind, or a named limit, which several kinds can share.
+// hasFullKind reports whether more jobs like the claimed ones may be waiting behind an exhausted limit. It checks the
+// store's report on the claim for the concurrency limit of each job's kind, and for the named limits, which several
+// kinds can share.
 func hasFullKind(tasks []*task, report *jobhost.Report) bool {
 	for _, t := range tasks {
 		if report.Full[t.kindLimit()] || (t.hasNamedLimits() && report.Full[jobhost.NamedLimits]) {
@@ -87,8 +90,9 @@ func hasFullKind(tasks []*task, report *jobhost.Report) bool {
 	return false
 }
 
-// begin starts the worker's pause between two claims. full has the limits and order keys that keep due jobs waiting. If
-// one of them has been freed since the last claim began, begin returns nil, because a job may be claimable now.
+// begin starts the worker's pause between two claims, and returns that pause. full is the set of limits and order keys
+// that due jobs wait for. If a finished job has freed one of these since the last claim began, begin starts no pause
+// and returns nil, because the worker should claim again at once.
 func (b *claimBatcher) begin(full map[jobhost.Limit]bool, holdsCompletions bool) *pause {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -155,8 +159,9 @@ func (t *task) settleBatched(out outcome) error {
 	return t.settle(out)
 }
 
-// canWait reports whether storing an attempt's outcome may be delayed, to share a commit with other jobs. That is so
-// only for a success, and only if the delay can't hold up another job or make a crash more costly.
+// canWait reports whether the worker may delay storing a job's outcome, so that several jobs share a commit. Only a
+// success may be delayed. Workflows and jobs with an order key never wait. Nor does a job for which a crash would do
+// more harm than a rerun, such as one in its last attempt.
 func (t *task) canWait(out outcome) bool {
 	isCompletion := out.err == nil && t.jobState.get() == jobLeased
 	return isCompletion && !t.isFragile && t.OrderKey == "" && !jobstep.IsFlow(t.Trigger)
@@ -175,8 +180,9 @@ func (b *claimBatcher) join(t *task) *pause {
 	return b.pause
 }
 
-// afterSettle records that the outcome of a job attempt is stored, which frees the job's order key and its slots in
-// concurrency limits. Call it for each outcome. joined is the pause that delayed the outcome, or nil.
+// afterSettle tells the batcher that a job's outcome is stored, so the job no longer holds its order key or counts
+// against concurrency limits. Call it for each outcome. If the outcome was delayed until the end of a pause between
+// claims, joined is that pause. Otherwise it is nil.
 func (b *claimBatcher) afterSettle(t *task, joined *pause) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -219,11 +225,17 @@ const (
 	// that claim and complete the jobs, one cycle takes about 50 ms.
 	maxPause = 42 * time.Millisecond
 
-	minSample = 32    // how many claims must follow each other closely before a worker tries pausing between claims
-	maxSample = 1_024 // the cap on the number of claims before a trial pause, which doubles after useless pauses
-	minAges   = 8     // how many measurements a worker needs to estimate the usual time from due to claimed
+	minSample = 32 // how many claims must follow each other closely before a worker tries pausing between claims
+	// maxSample caps how many claims a worker times before it tries pausing between claims. That number doubles
+	// whenever pausing has failed to batch jobs.
+	maxSample = 1_024
+	// minAges is how many measurements a worker needs to estimate its claim latency, the time from when a job is due
+	// until it is claimed.
+	minAges = 8
 
-	ageLifetime = 64 // after this many pauses between claims, a high usual time from due to claimed is measured again
+	// ageLifetime is how many pauses between claims a worker makes before it measures its claim latency again, if that
+	// latency was high. Claim latency is the time from when a job is due until it is claimed.
+	ageLifetime = 64
 )
 
 // A pace decides how long a worker pauses after a claim, so that the next claim gets several jobs. It can be removed if
@@ -256,28 +268,41 @@ const (
 type pace struct {
 	maxLength time.Duration
 	length    time.Duration // how long the next pause between claims lasts; 0 while the worker only times its claims
-	hasPaid   bool          // jobs kept arriving during the last pause, so the next pause may delay job completions
+	// hasPaid says that jobs kept arriving during the worker's last pause between claims. Only then does the next pause
+	// also delay storing job completions.
+	hasPaid bool
 
-	sampleSize  int             // how many claims the worker must time before it tries pausing between claims
-	sampled     int             // how many claims the worker has timed so far, towards sampleSize
-	sampleBegan time.Time       // when the worker began to time its claims, by the store's clock
-	ownBegan    time.Time       // when the worker began to time its claims, by this process's clock
-	ages        []time.Duration // per timed claim that left no backlog, how long its newest job had been due
-	usualAge    time.Duration   // how long a job has usually been due when it is claimed: the lower quartile of ages
+	sampleSize  int       // how many claims the worker must time before it tries pausing between claims
+	sampled     int       // how many claims the worker has timed so far, towards sampleSize
+	sampleBegan time.Time // when the worker began to time its claims, by the store's clock
+	ownBegan    time.Time // when the worker began to time its claims, by this process's clock
+	// ages are measurements of claim latency: for how long a claim's newest job had been due. Claims that may have left
+	// due jobs behind are not measured.
+	ages []time.Duration
+	// usualAge is the typical time from when a job is due until it is claimed: the lower quartile of the measurements
+	// in ages.
+	usualAge time.Duration
 
 	lastClaim time.Time
-	review    *pauseReview // when jobs arrived in the last pause that ran to its end; nil once that is evaluated
-	misses    int          // how many consecutive pauses of the maximum length had no job arrive in their second half
-	verdicts  int          // how many pauses between claims were evaluated since the worker began pausing
+	// review records when jobs became due during the worker's last pause between claims, to decide whether pausing
+	// helps. It is nil after that decision, and is not set for a pause that ended early.
+	review *pauseReview
+	// misses counts the useless pauses between claims in a row, at the maximum pause length. A pause is useless for
+	// batching if no job arrives in its second half.
+	misses   int
+	verdicts int // how many pauses between claims were evaluated since the worker began pausing
 }
 
 // A pauseReview records when jobs became due during one of a worker's pauses between claims. A pause is useful for
 // batching only if jobs keep arriving until its end.
 type pauseReview struct {
 	began, ended time.Time // the times of the claims before and after the pause
-	due          time.Time // the earliest time at which the pause can have ended
-	lastArrival  time.Time // when the latest job became due, up to the first claim after the pause
-	lastInPause  time.Time // when the latest job became due before the pause's earliest possible end
+	// due is the planned end of the worker's pause: the time of the claim before the pause, plus the pause's length.
+	due time.Time
+	// lastArrival is the due time of the newest job that became due by the first claim after the worker's pause.
+	lastArrival time.Time
+	// lastInPause is the due time of the newest job that became due before the planned end of the worker's pause.
+	lastInPause time.Time
 }
 
 // newPace returns the controller of a worker's pauses between claims. A pause lasts at most a tenth of the lease, so
@@ -296,7 +321,9 @@ func (p *pace) afterClaim(tasks []*task, report *jobhost.Report, took time.Durat
 		p.sample(tasks, report.Now, isCut)
 	case p.review != nil:
 		p.review.add(tasks, report.Now)
-		if !isCut { // otherwise the jobs that arrived last during the pause are still in the queue
+		// Evaluate the worker's last pause only after a claim has got all due jobs. Until then, jobs that arrived late
+		// in the pause may still be in the queue.
+		if !isCut {
 			p.judge()
 		}
 	}
@@ -317,8 +344,8 @@ func (p *pace) restart() {
 	*p = pace{maxLength: p.maxLength, sampleSize: p.sampleSize}
 }
 
-// sample records the timing of a claim while the worker does not pause between claims. Once sampleSize claims are
-// recorded, and if they have followed each other closely, it sets the length of the first pause.
+// sample measures how closely the worker's claims follow each other, to decide whether to start pausing between claims.
+// It records one claim. After sampleSize claims with a short average gap, it sets the length of the first pause.
 func (p *pace) sample(tasks []*task, now time.Time, isCut bool) {
 	if p.sampled == 0 {
 		p.sampleBegan = now
@@ -334,12 +361,13 @@ func (p *pace) sample(tasks []*task, now time.Time, isCut bool) {
 	}
 	gap := now.Sub(p.sampleBegan) / time.Duration(p.sampled-1)
 	p.sampled = 0
-	haveClocksMoved := gap > 0 && time.Since(p.ownBegan) > 0 // in a test, either clock can stand still
+	// A test can freeze the store's clock or this process's clock. The measured gap between claims then means nothing.
+	haveClocksMoved := gap > 0 && time.Since(p.ownBegan) > 0
 	if haveClocksMoved && len(p.ages) >= minAges && gap <= p.maxLength/2 {
 		slices.Sort(p.ages)
 		p.usualAge = p.ages[len(p.ages)/4]
-		// The pause must be at least the usual time from a job's due time to its claim. Otherwise the variation of that
-		// time would hide whether jobs arrive during the pause.
+		// Pause for at least usualAge, the typical time from when a job is due until it is claimed. In a shorter pause,
+		// jitter in that time would hide whether jobs keep arriving.
 		p.length = min(max(4*gap, p.usualAge, p.maxLength/4), p.maxLength)
 	}
 }
@@ -355,9 +383,9 @@ func lastArrival(tasks []*task) (last time.Time, isNew bool) {
 	return last, isNew
 }
 
-// judge evaluates the worker's last pause between claims. If jobs kept arriving, it doubles the next pause, up to the
-// maximum. Otherwise the worker stops pausing and measures its load again, though it tolerates one useless pause of the
-// maximum length: see steps 2 to 4 of [pace].
+// judge sets the length of the worker's next pause between claims, from the result of the last pause. If jobs kept
+// arriving, the length doubles, up to the maximum. Otherwise the worker stops pausing, and measures its load again. At
+// the maximum length, it can take two useless pauses in a row to stop: see steps 2 to 4 of [pace].
 func (p *pace) judge() {
 	verdict := p.review.verdict(p.length, p.usualAge)
 	p.review = nil
@@ -429,13 +457,14 @@ func (t *task) arrival() (at time.Time, isNew bool) {
 	return t.RecordedAt, t.Epoch == 1
 }
 
-// An intakeBatcher batches the completions of jobs that were leased to the worker when they were enqueued, as a
-// [claimBatcher] does for claimed jobs. The completions that arrive in one period, called a round, share a commit. A
-// timer ends each round, because these jobs have no claim that could end it. It is safe for concurrent use.
+// An intakeBatcher groups job completions so that they share a commit. It handles the jobs that were leased to the
+// worker as they were enqueued, without a claim. A [claimBatcher] handles the claimed jobs. An intakeBatcher is safe
+// for concurrent use.
 //
-// After a streak of completions that follow each other closely, the next ones wait for the end of a round. Rounds go on
-// as long as completions still arrive in their second half. Otherwise the load is over, or the producers of the jobs
-// are waiting for these completions. Batching then stops, and only a streak that is twice as long starts it again.
+// Batching starts after a streak of completions that follow each other closely. Each batch, called a round, collects
+// completions until a timer fires. Batching goes on as long as completions still arrive in the second half of a round.
+// If none does, the load is over, or the code that enqueues the jobs is waiting for these completions. Batching then
+// stops, and it takes a streak that is twice as long to start it again.
 type intakeBatcher struct {
 	length time.Duration // how long each batch collects job completions
 
@@ -445,8 +474,10 @@ type intakeBatcher struct {
 	last        time.Time // when the latest job completion arrived
 	streak      int       // how many job completions have followed each other closely
 	streakBegan time.Time
-	needed      int  // how many job completions must follow each other closely before batching begins
-	hasPaid     bool // job completions still arrived in the second half of the last batch's period
+	needed      int // how many job completions must follow each other closely before batching begins
+	// hasPaid says that batching is worth continuing: job completions still arrived in the second half of the time for
+	// which the last batch was open.
+	hasPaid bool
 }
 
 func newIntakeBatcher(length time.Duration) intakeBatcher {
@@ -480,7 +511,9 @@ func (b *intakeBatcher) join() <-chan struct{} {
 		b.streakBegan = now
 	}
 	b.streak++
-	if b.streak < b.needed || !now.After(b.streakBegan) { // in a test, the clock can stand still
+	// Don't batch until enough job completions have followed each other closely. Don't batch either if a test has
+	// frozen the clock, which makes all completions seem simultaneous.
+	if b.streak < b.needed || !now.After(b.streakBegan) {
 		return nil
 	}
 	b.round = make(chan struct{})

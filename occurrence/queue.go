@@ -85,20 +85,21 @@ type ClaimOccurrences struct {
 	// each queue of Scope.
 	Definitions map[string]Definition `json:",omitzero"`
 
-	// Limits has, by job kind, the named concurrency and rate limits that the worker's code sets. They apply in all
-	// queues of Scope.EventStore. An empty list says that a kind has none. The store keeps the limits, and they bind
-	// all claims, also claims that send no limits.
+	// Limits lists, by job kind, the named concurrency and rate limits that the worker's code sets. An empty list says
+	// that a kind has none. The store saves the limits, and enforces them in all queues of Scope.EventStore, even for
+	// claims that send no limits.
 	//
-	// If workers send different limits, those of the worker that began claiming last apply. Once nobody has claimed
-	// with those limits for a minute, and the last worker that did runs no job, the other workers' limits apply again.
+	// If workers send different limits, the newest worker wins: the one that began claiming last. The other workers'
+	// limits apply again once the winning limits are out of use. That takes a minute without a claim that sends them,
+	// and the last worker that sent them must have no running job.
 	Limits map[string][]LimitDefinition `json:",omitzero"`
 
 	// The fields below are set by the library's workers and servers. A wrapper around a store must pass them on, and a
 	// third-party implementation of [Queue] may ignore them.
 
-	// Link lets the store and the claiming worker exchange in-process information. The store then keeps jobs that may
-	// have crashed a process from running together. The worker learns of cancelled jobs, of due jobs that are left, and
-	// of the leases of a claim whose reply was lost.
+	// Link is an in-process connection between the store and the claiming worker. Through it, the store tells the
+	// worker of cancelled jobs, of due jobs that a claim has left, and of jobs leased by a claim whose reply was lost.
+	// The store also uses it to keep jobs that may have crashed a process from running together.
 	Link *jobhost.Link `json:"-"`
 
 	// Logger gets a log line for each job that the claim quarantines, and for concurrency or rate limits that don't
@@ -109,17 +110,18 @@ type ClaimOccurrences struct {
 	// process. It is nil for other claims.
 	Remote *jobhost.RemoteClaim `json:"-"`
 
-	// WithinQueue says that the remote worker is not authorised for all queues of Scope.EventStore, which share the
-	// named limits. The field Limits then changes no stored limit, and the store refuses the claim if a job kind lacks
-	// one of the limits that the request lists for it.
+	// WithinQueue keeps a remote worker from changing the named limits, which all queues of Scope.EventStore share. A
+	// server sets it if the worker is not authorised for all those queues. The store then only checks the field Limits:
+	// it refuses the claim if a limit listed there is not stored for its job kind.
 	WithinQueue guarded.Flag `json:"-"`
 
-	// HasBegun says that the remote worker has claimed with the same Limits before, perhaps at another server. When
-	// workers send different limits, those of the worker that began claiming last apply.
+	// HasBegun says that this is not the remote worker's first claim with these Limits, though it may be the first at
+	// this server. The store needs to know, because if workers send different limits, the worker that began claiming
+	// last wins.
 	HasBegun bool `json:"-"`
 }
 
-// Check returns the first error in the request.
+// Check validates the claim's fields without using the database, and returns the first error.
 func (r ClaimOccurrences) Check() error {
 	if err := valid.QueueOrStore(r.Scope); err != nil {
 		return err
@@ -164,7 +166,7 @@ type RenewLease struct {
 	Overdue bool
 }
 
-// Check returns the first error in the request.
+// Check validates the renewal's fields without using the database, and returns the first error.
 func (r RenewLease) Check() error {
 	if err := checkLease(r.Length); err != nil {
 		return err
@@ -185,7 +187,7 @@ type CompleteOccurrence struct {
 	Burst *runner.Burst `json:"-"`
 }
 
-// Check returns the first error in the request.
+// Check validates the form of the scope and the lease without using the database, and returns the first error.
 func (r CompleteOccurrence) Check() error { return r.Lease.check(r.Scope) }
 
 // FailOccurrence asks to record a failed attempt at a leased job. It is the request of [Queue.FailOccurrence].
@@ -198,9 +200,9 @@ type FailOccurrence struct {
 	// Delay is the time until the next attempt. 0 is [FirstRetry], doubled with each attempt up to [LongestRetry].
 	Delay time.Duration `json:",omitzero"`
 
-	// Hold says that the worker's code is at fault, and not the job, so the job waits for a fixed deployment: see
-	// [Occurrence].HeldSince. The attempt does not count. The next attempt comes after as long as the job has been held
-	// so far, at least [FirstRetry] and at most [LongestRetry].
+	// Hold makes the job wait for a new deployment, because the worker's code is at fault and not the job: see
+	// [Occurrence].HeldSince. The attempt does not count. The delay before the next attempt equals the time that the
+	// job has been held so far, but is at least [FirstRetry] and at most [LongestRetry].
 	Hold bool `json:",omitzero"`
 
 	// Discard cancels the job, instead of quarantining it for an operator: see [Discard]. It requires Never. A
@@ -208,7 +210,7 @@ type FailOccurrence struct {
 	Discard bool `json:",omitzero"`
 }
 
-// Check returns the first error in the request.
+// Check validates the request's fields and their combination without using the database, and returns the first error.
 func (r FailOccurrence) Check() error {
 	if r.Delay < 0 {
 		return &countersign.MalformedError{Field: "delay", Reason: "is negative"}
@@ -233,26 +235,27 @@ type ReleaseOccurrence struct {
 	// with Until never counts as a failed attempt.
 	Until time.Time `json:",omitzero"`
 
-	// Uncounted keeps a release with a Delay from counting towards MaxPostponements, after which such releases are
-	// failed attempts: see [Snooze]. With a Delay of exactly one microsecond, the job only moves behind the other due
-	// jobs, and keeps its FailingSince.
+	// Uncounted lets the job be delayed any number of times, as [Snooze] does: this release doesn't count towards
+	// MaxPostponements. A Delay of exactly one microsecond is then a special value. It only moves the job behind the
+	// other due jobs, and leaves the job's FailingSince unchanged.
 	Uncounted bool `json:",omitzero"`
 
-	// Throttles names a [Limit] whose jobs must not start for Delay, but at most for [MaxThrottle]: see
-	// [Limit.Throttled]. A name that no worker has defined pauses nothing.
+	// Throttles is the name of a [Limit] to pause: none of the limit's jobs starts until Delay has passed. The pause
+	// lasts at most [MaxThrottle]: see [Limit.Throttled]. A name that no worker has defined pauses nothing.
 	Throttles string `json:",omitzero"`
 
-	// WithinQueue is set by a server for a caller that is not authorised for all queues of Scope.EventStore. The store
-	// then refuses Throttles for a limit that doesn't count per key, because all those queues share such a limit.
+	// WithinQueue keeps a remote caller from pausing the jobs of other queues. A server sets it if the caller is not
+	// authorised for all queues of Scope.EventStore. The store then accepts Throttles only for a per-key limit, because
+	// all those queues share any other limit.
 	WithinQueue guarded.Flag `json:"-"`
 
-	// Setback is set by a worker or a consumer that releases the job after a failure or a store outage, or because the
-	// outcome of an external call is unknown. It changes the status that operators see, and can change the job's
-	// position in the queue, but never its number of attempts.
+	// Setback says which problem has made a worker or a consumer release the job: a failure, a database outage, or an
+	// external call with an unknown outcome. It changes the job's status that operators see, and can change the job's
+	// position in the queue. It never changes the job's number of attempts.
 	Setback jobwait.Setback `json:"-"`
 }
 
-// Check returns the first error in the request.
+// Check validates the request's fields and their combination without using the database, and returns the first error.
 func (r ReleaseOccurrence) Check() error {
 	if err := valid.Time("until", r.Until); err != nil {
 		return err
@@ -277,12 +280,12 @@ type ReadOccurrence struct {
 	Scope countersign.Scope
 	ID    string
 
-	// OnlyCurrentRound lets the store leave out the step results that a workflow stored before it last continued as
-	// new.
+	// OnlyCurrentRound lets the store leave out a workflow's old step results: those from before the workflow last
+	// restarted itself with continue-as-new.
 	OnlyCurrentRound bool `json:"-"`
 }
 
-// Check returns the first error in the request.
+// Check returns an error unless the scope is one queue and the job id is well formed.
 func (r ReadOccurrence) Check() error { return checkID(r.Scope, r.ID) }
 
 func checkLease(d time.Duration) error {

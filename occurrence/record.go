@@ -34,8 +34,10 @@ import (
 type RecordOptions struct {
 	// ID makes the job unique for ever: enqueueing the same ID again changes nothing, even after the job has ended.
 	// With another payload, the error is an [*IDConflictError]. [Job.Ref] finds the job by this id. If ID is empty,
-	// each call enqueues a new job, which retention deletes completely. Such a job gets another idempotency key if the
-	// call is repeated after a database restore, even with a UniqueKey. So set ID if the job moves money.
+	// each call enqueues a new job, which retention deletes completely.
+	//
+	// Set ID if the job moves money. Without it, a job that you enqueue again after a database restore sends other
+	// idempotency keys to external systems than the first time. A UniqueKey does not prevent that.
 	ID string
 
 	// UniqueKey makes the job unique while it waits for its first attempt: enqueueing another job with this key changes
@@ -43,10 +45,13 @@ type RecordOptions struct {
 	// sees your rows. Once that job has begun, the key is free. If your job is dropped as a duplicate of a waiting job,
 	// your ID is not stored. [Job.Find] finds the latest job by this key.
 	UniqueKey string
-	// UntilEnded keeps the UniqueKey taken while the job that has the key runs or waits for a retry, and while a
-	// workflow sleeps or waits for a fixed deployment. The key is free once that job is completed, quarantined or
-	// cancelled. A job that has begun may not see your rows, and a job that enqueues its own key is its own duplicate.
-	// Set UntilEnded in all calls for that key. It can't be combined with Replace.
+	// UntilEnded keeps the UniqueKey taken until its job is completed, quarantined or cancelled. Until then, new jobs
+	// with that key are dropped as duplicates. That includes the time in which the job runs or waits for a retry, and
+	// in which a workflow sleeps or waits for a fixed deployment.
+	//
+	// If the existing job has already begun, it may not see the rows that your transaction writes. If a handler
+	// enqueues a job with its own job's key, the new job is dropped. Set UntilEnded in all calls for that key. It can't
+	// be combined with Replace.
 	UntilEnded bool
 	// Replace cancels the waiting job that has the same UniqueKey, and enqueues the new job. With a Delay, that
 	// debounces. Without Delay and At, the new job keeps the cancelled job's position in the queue, and among the jobs
@@ -67,10 +72,11 @@ type RecordOptions struct {
 	// the key that [Job.WithLimitKey] derives from the payload.
 	LimitKey string
 
-	// DataSubject names the person whose data the job holds, so that erasing that person's data finds the job. It
-	// overrides the context's data subject: see [countersign.WithDataSubject]. A job with a UniqueKey inherits the
-	// context's subject only if the key names that subject, and an erasure then waits for the job. Set DataSubject to
-	// have an erasure cancel the job instead.
+	// DataSubject names the person whose data the job holds, so that erasing that person's data finds the job. The
+	// default is the person named in the context: see [countersign.WithDataSubject].
+	//
+	// A job with a UniqueKey can be shared by several people, so it gets that default only if the key names the person.
+	// An erasure then waits for the job to end. If you set DataSubject, an erasure cancels the job instead.
 	DataSubject string
 
 	Priority int    // jobs with a higher priority are claimed first: see [Record]
@@ -101,8 +107,8 @@ func (j *Job[Payload]) Record(ctx context.Context, tx Recorder, p Payload, o *Re
 	return j.untyped().record(ctx, tx, &p, o)
 }
 
-// record implements [Job.Record]. p points to the payload. If the store doesn't know the job kind, record registers it
-// and tries again.
+// record enqueues a job of this kind, for [Job.Record]. p points to the payload. If the store doesn't know the job
+// kind, record registers it and tries again.
 func (j untypedJob) record(ctx context.Context, tx Recorder, p any, o *RecordOptions) (Recorded, error) {
 	if err := j.checkCall(ctx, tx); err != nil {
 		return Recorded{}, err
@@ -126,7 +132,8 @@ func (j untypedJob) record(ctx context.Context, tx Recorder, p any, o *RecordOpt
 		}
 		recorded, err = client.Record(ctx, record)
 	}
-	// A job with a random id can only be a duplicate of itself, after a lost reply, or of a job with its UniqueKey.
+	// A job with a random id is new even if the store has found that id: an earlier try of this call has stored the
+	// job, and the reply was lost. Report a duplicate only if the store returns another job, which holds the UniqueKey.
 	if o.ID == "" && recorded.AlreadyRecorded {
 		recorded.AlreadyRecorded = recorded.ID != ID(client.scope, j.name, record.IdempotencyID)
 	}
@@ -163,8 +170,9 @@ func encodePayload(p any) ([]byte, error) {
 	return text, nil
 }
 
-// queueOfCall returns the queue that a call for this job kind works in: named, which is the call's Scope, or else the
-// context's tenant for a kind with PerTenant, or else the default queue. Call [untypedJob.checkCall] first.
+// queueOfCall returns the queue that a method of [Job] works in. That is named, the Scope that the user has passed, if
+// it is set. Otherwise a kind with PerTenant uses the queue of the context's tenant, and any other kind the default
+// queue. Call [untypedJob.checkCall] first.
 func (j untypedJob) queueOfCall(ctx context.Context, named countersign.Scope) (countersign.Scope, error) {
 	return jobstep.QueueOfCall(ctx, j.name, j.options.PerTenant, named)
 }
@@ -249,7 +257,7 @@ func registerForAny(ctx context.Context, s trigger.Store, eventStore, kind strin
 // A Record describes one job to enqueue.
 type Record struct {
 	Trigger       string
-	IdempotencyID string // your id for the job: the same Trigger (job kind) and id is the same job
+	IdempotencyID string // your id for the job; enqueueing it again with the same Trigger (job kind) adds no job
 	Payload       []byte // one JSON value that matches the job kind's schema, at most MaxPayloadBytes
 
 	Kind      Kind      // the job's origin: Application (the default), or a process's Startup or Shutdown
@@ -296,9 +304,10 @@ type Record struct {
 	Meta meta.Values `json:"-"`
 }
 
-// Check returns the first error in the record: a [*countersign.MalformedError], a [*countersign.LimitError], or a
-// [*PayloadInvalidError] if the payload is not JSON with one clear meaning. Check does not validate the payload against
-// the job kind's schema.
+// Check validates the job to enqueue, and returns the first error: a [*countersign.MalformedError], a
+// [*countersign.LimitError] or a [*PayloadInvalidError]. The last one means that the payload is not JSON, or is
+// ambiguous JSON, for example with a repeated field name. Check does not validate the payload against the job kind's
+// schema.
 func (r Record) Check() error {
 	if strings.HasPrefix(r.IdempotencyID, "schedule/") {
 		return &countersign.MalformedError{Field: "idempotency id", Reason: `begins with "schedule/", as only those of schedules do`}

@@ -46,10 +46,10 @@ type Message struct {
 	// stored.
 	Body []byte
 
-	// PublishedAt is when the message was published, as the broker says: the same on every delivery. Set it if old
-	// answers, the stored results of handlers, are to be deleted: see package
-	// [github.com/countersign/countersign/retention]. The answers to messages without PublishedAt are kept for ever,
-	// except with PublishedNow. If a message is published again, its answer's age counts from the latest publication.
+	// PublishedAt is when the message was published, according to the broker. It is the same on every delivery. Set it
+	// so that retention can delete the handler's stored result when the message is old: see package
+	// [github.com/countersign/countersign/retention]. Without PublishedAt or PublishedNow, the result is kept for ever.
+	// If a message is published again, its result's age counts from the latest publication.
 	PublishedAt time.Time
 
 	// PublishedNow is for messages that have no time of publication, like HTTP requests. Each delivery counts as
@@ -111,9 +111,11 @@ type handler func(ctx context.Context, tx Tx) (answer any, err error)
 // repeats is how many times a message is handled again while it is unknown whether its transaction has committed.
 const repeats = 6
 
-// do implements [Do] without generics, because Do is compiled again for each result type: see package [untyped]. store
-// is the user's database, which db wraps. answer points to a zero value that receives the handler's decoded result, and
-// stays zero after an error.
+// do runs the handler for a message, unless the message was handled before, and decodes the stored result into answer.
+// answer must point to a zero value, which stays zero after an error. store is the user's database, which db wraps.
+//
+// do is the body of [Do]. It has no type parameters, so that it is not compiled again for each result type: see package
+// [untyped].
 func do(ctx context.Context, db Database[Tx], store any, m Message, handle handler, answer any) (err error) {
 	if err := checkUsage(m.Handler, ctx != nil, db != nil, handle != nil); err != nil {
 		return err
@@ -158,8 +160,8 @@ func do(ctx context.Context, db Database[Tx], store any, m Message, handle handl
 	return nil
 }
 
-// checkUsage returns a [*UsageError] if the handler's name is invalid, or if an argument is missing. Each flag says
-// that its argument is not nil.
+// checkUsage returns a [*UsageError] if the handler's name is invalid, or if an argument of [Do] is nil. context,
+// database and function each say that the corresponding argument is not nil.
 func checkUsage(handler string, context, database, function bool) error {
 	var reason string
 	switch err := countersign.CheckIdentity("handler's name", handler); {
@@ -180,14 +182,17 @@ func checkUsage(handler string, context, database, function bool) error {
 // handleOnce runs the handler unless a result or a refusal is already stored for the message, and returns what is
 // stored. If the handler refuses the message, handleOnce stores that refusal in a second transaction.
 func handleOnce(ctx context.Context, db Database[Tx], key Key, handle func(ctx context.Context, tx Tx) ([]byte, error)) (*Record, error) {
-	var label datasubject.Label // the person whose data the handler's last run has named; a refusal is stored with it
+	// label identifies the person whose data the handler has worked on. If the handler refuses the message, the label
+	// is stored with the refusal, so that erasing that person's data finds the refusal.
+	var label datasubject.Label
 	record, err := recordOnce(ctx, db, key, func(ctx context.Context, tx Tx) (Record, error) {
 		answer, err := handle(ctx, tx)
 		label = datasubject.Of(ctx)
 		return Record{Key: key, Answer: answer}, err
 	})
 	failed, ok := errors.AsType[*handlerFailed](err)
-	if !ok && errors.Is(err, countersign.ErrMalformed) { // the message is valid, so the caller is at fault
+	// The message has already passed validation, so ErrMalformed here means that Do was called wrongly.
+	if !ok && errors.Is(err, countersign.ErrMalformed) {
 		return nil, &UsageError{Reason: err.Error()}
 	}
 	if !ok {

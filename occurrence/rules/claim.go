@@ -10,12 +10,15 @@ import (
 )
 
 // DecideClaim picks at most limit jobs to lease, highest priority first. Each lane has the due jobs of one job kind in
-// one queue. Within a priority the queues are served round-robin, one job each. The jobs of a queue go in the order of
-// [Candidate.Compare], except that kinds with different [Lane].KindTurn are served round-robin too. DecideClaim skips
-// jobs that their kind's settings, their named limits or their order key don't allow now.
+// one queue. DecideClaim skips the jobs that can't start now because of their kind's settings, a named limit or their
+// order key.
 //
-// If DecideClaim quarantines a job with an order key, it stops, because the next job with that key must be looked up:
-// store the picks, and call DecideClaim again. If all lanes are in one queue, pass the last pick as after.
+// Within a priority, the queues get one job each, round-robin. Within a queue, jobs are picked in the order of
+// [Candidate.Compare], except that kinds with different [Lane].KindTurn also alternate round-robin.
+//
+// A job without attempts left is picked for quarantine instead. If that job has an order key, DecideClaim returns
+// early, because the caller must look up the next job with that key. Store the picks, and call DecideClaim again. If
+// all lanes are in one queue, pass the last pick as after.
 func DecideClaim(lanes []*Lane, limit int, after *Candidate) (picks []Pick) {
 	queues := candidatesByQueue(lanes, after)
 	for len(queues) > 0 {
@@ -52,7 +55,7 @@ func DecideClaim(lanes []*Lane, limit int, after *Candidate) (picks []Pick) {
 // that the claim could lease.
 type Lane struct {
 	Settings   occurrence.Settings
-	Live       int               // how many unexpired leases the kind's jobs hold, cancelled jobs included
+	Live       int               // how many of the kind's jobs hold an unexpired lease, even if cancelled
 	LiveKeys   map[string]bool   // the order keys that jobs with an unexpired lease hold
 	FirstOf    map[string]uint64 // for each order key, the sequence number of its first unfinished job
 	Candidates []Candidate       // the jobs that are due, or whose lease has expired
@@ -64,23 +67,24 @@ type Lane struct {
 	// Tokens is how many jobs the kind's rate limit lets begin now, if Settings has a rate limit: see [Bucket].
 	Tokens int
 
-	// Compensated is set if this lane's jobs compensate for the quarantined jobs of another job kind: it is the lane of
-	// that other kind. Leasing a job then needs a free concurrency slot and a free order key in both lanes, and takes
-	// them in both. Pausing the other kind pauses both.
+	// Compensated is set only for a job kind whose jobs clean up after the quarantined jobs of another kind. It is the
+	// lane of that other kind. A clean-up job needs a free concurrency slot and a free order key in both kinds, and
+	// takes them in both. Pausing the other kind pauses both.
 	Compensated *Lane
 
-	// Limits has the free capacity of each named limit that counts all jobs of this kind. KeyLimits has that of the
-	// limits that count per key, by the candidates' LimitKey. Lanes with the same limit share one [Allowance] for it.
+	// Limits and KeyLimits say how many more jobs each of the kind's named limits lets start. A named limit is a
+	// concurrency or rate limit that job kinds can share. KeyLimits has the limits that count jobs per key, indexed by
+	// the job's LimitKey, and Limits has the others. Lanes with the same limit share one [Allowance] for it.
 	Limits    []*Allowance
 	KeyLimits map[string][]*Allowance
 
-	// Queue identifies the queue that the lane's jobs are in. Turn is that queue's position in the round-robin over
-	// queues, lowest first. If the lanes of one queue differ in Turn, the highest counts.
+	// Queue identifies the queue that holds this lane's jobs. A claim takes jobs from its queues round-robin, beginning
+	// with the queue that has the lowest Turn. If the job kinds of one queue differ in Turn, the highest value counts.
 	Queue int64
 	Turn  uint64
 
-	// KindTurn orders the job kinds of one queue that compete for a shared named limit. Kinds with different values are
-	// served round-robin within their queue, the lowest value first.
+	// KindTurn keeps one job kind from using up a limit that it shares with other kinds of its queue. A claim takes
+	// jobs round-robin from the kinds with different values, beginning with the lowest value.
 	KindTurn uint64
 }
 
@@ -96,16 +100,17 @@ type Candidate struct {
 	Number   uint64
 	Priority int
 	OrderKey string
-	Attempt  int // the job's attempts so far that count against its attempt limit, so without UncountedAttempts
+	Attempt  int // how many attempts the job has used of its attempt limit; excludes UncountedAttempts
 
 	// IsCompensation says that the job compensates for a quarantined job. It is claimed before the other jobs of its
 	// priority, because the quarantined job has already waited in the queue.
 	IsCompensation bool
 
 	LimitKey string
-	// Rank, unless it is 0, is the job's position in its queue, in place of its sequence number, Number. A requeued
-	// job, such as one that its handler has postponed, ranks by its due time. The keys of a per-key limit are served
-	// round-robin by exchanging the ranks of their jobs.
+	// Rank overrides the job's position in its queue: a lower rank is claimed first. With 0, the position is Number,
+	// the job's sequence number. A job that was put back in the queue, for example postponed by its handler, has a rank
+	// based on its due time. The store also reassigns ranks so that claims alternate between the keys of a per-key
+	// limit.
 	Rank uint64
 }
 
@@ -152,8 +157,8 @@ func (l *Lane) HasRoomFor(limitKey string) bool {
 	return l.HasRoom() && !slices.ContainsFunc(l.KeyLimits[limitKey], isUsedUp)
 }
 
-// HasRoom reports whether another job of the lane's job kind can start: the kind is not paused, and neither its own
-// concurrency and rate limits nor the shared limits that count all its jobs are used up.
+// HasRoom reports whether another job of the lane's job kind can start. That is so if the kind is not paused, and its
+// concurrency limit, its rate limit and its shared limits all have capacity. It ignores per-key limits.
 func (l *Lane) HasRoom() bool {
 	return !l.isPaused() && !l.isFull() && !slices.ContainsFunc(l.Limits, isUsedUp)
 }
@@ -174,8 +179,8 @@ func (l *Lane) isKeyLive(key string) bool {
 	return l != nil && (l.LiveKeys[key] || l.Compensated.isKeyLive(key))
 }
 
-// take counts a job that the claim leases against its kind's concurrency limit and rate limit, and marks its order key
-// as held. For a compensating job, take does the same in the kind that the job compensates for.
+// take counts a newly leased job against its kind's concurrency and rate limits, and marks its order key as held. If
+// the job cleans up after a quarantined job of another kind, take also counts it in that kind, l.Compensated.
 func (l *Lane) take(c Candidate) {
 	if l == nil {
 		return
@@ -188,8 +193,9 @@ func (l *Lane) take(c Candidate) {
 	l.Compensated.take(c)
 }
 
-// takeNamed counts a job that the claim leases against the named limits of its kind, which other kinds can share. A
-// compensating job counts only once in those limits, so unlike [Lane.take] it ignores l.Compensated.
+// takeNamed counts a newly leased job against the named limits of its kind, which other kinds can share. Unlike
+// [Lane.take], it counts a job that cleans up after another kind's quarantined job only once, and not again for that
+// other kind.
 func (l *Lane) takeNamed(c Candidate) {
 	for _, a := range l.Limits {
 		a.Jobs--
@@ -239,9 +245,9 @@ func Exhaust(i Item, now time.Time) Item {
 
 // withLostLease adds a lost lease to the job's failure log, if the job's last worker has never reported an outcome.
 //
-// Any crash or deployment can cost a healthy job one lease. The job counts as failing only if two attempts in a row
-// lose their leases, and the second attempt has stored no workflow step. LastError stays as it is, because until the
-// job is quarantined, programs rely on LastError being an error of their handler.
+// One lost lease doesn't mark the job as failing, because any crash or deployment can cause one. FailingSince is set
+// only if two attempts in a row lose their leases, and the second has stored no workflow step. LastError is not
+// changed: until the job is quarantined, programs expect it to be an error from their handler.
 func withLostLease(i Item) Item {
 	if i.State != occurrence.InProgress {
 		return i
@@ -259,8 +265,8 @@ func withLostLease(i Item) Item {
 	return i
 }
 
-// A rotation has the due jobs of one queue that [DecideClaim] has not considered yet. It serves job kinds with
-// different [Lane].KindTurn values round-robin.
+// A rotation holds the due jobs of one queue that [DecideClaim] has not considered yet. The jobs are grouped by their
+// kind's [Lane].KindTurn, and the claim takes jobs from these groups round-robin.
 type rotation struct {
 	queue int64
 	turn  uint64
@@ -326,8 +332,9 @@ func (r *rotation) pop(priority int) Pick {
 	return next
 }
 
-// sendToBack moves the due jobs of l's job kind, and of the kinds with the same KindTurn, to the end of the queue's
-// round-robin. Call it after picking a job of that kind to lease.
+// sendToBack makes the claim take jobs from the queue's other job kinds before it takes another one of l's kind. Kinds
+// with the same KindTurn form one group, and move to the back together. Call it after picking a job of l's kind to
+// lease.
 func (r *rotation) sendToBack(l *Lane) {
 	if i := r.indexOf(l); i >= 0 {
 		served := r.kinds[i]

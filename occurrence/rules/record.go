@@ -52,15 +52,18 @@ type Prepared struct {
 	Revision uint32 // the job kind's revision whose payload schema was applied, or 0 if the kind is not registered
 	Err      error  // why the job to enqueue is malformed, or how its payload violates the job kind's schema
 
-	HasGeneratedID bool // the library has generated the job's idempotency id: see [Item]; the caller of Prepare sets it
+	// HasGeneratedID says that the library has generated the job's idempotency id, so no caller will enqueue that id
+	// again: see [Item]. Prepare leaves the field false, and its caller sets it.
+	HasGeneratedID bool
 
-	form bool     // the job to enqueue has failed its Check, so it has no ID
+	form bool     // the job is malformed: it has failed [occurrence.Record.Check], and has no ID
 	sum  [32]byte // the hash of the payload's canonical form
 }
 
 // Prepare validates a job to enqueue, and computes its id and the hash of its payload. schema is the payload schema of
-// the job kind's revision, or nil if there is none. tick says that a schedule enqueues the job. Only the library can
-// compile such a schema, so a third-party backend calls [Trigger.Prepare].
+// the given revision of the job kind, or nil if there is none. tick says that a schedule enqueues the job.
+//
+// A third-party backend must call [Trigger.Prepare] instead, because the schema's type is internal to this library.
 func Prepare(scope countersign.Scope, r occurrence.Record, schema *jsonschema.Schema, revision uint32, tick bool) Prepared {
 	r.Kind = cmp.Or(r.Kind, occurrence.Application)
 	p := Prepared{Record: r, Revision: revision}
@@ -150,8 +153,9 @@ func (i *Item) limitDelay(since time.Time, maxDelay time.Duration) {
 // later job with the same unique key replaces it.
 const Replacer = "countersign"
 
-// HoldsUniqueKey reports whether new jobs with this job's unique key count as its duplicates. That is so only while the
-// job waits for its first attempt. A job that has begun may already have read the rows that the caller is changing.
+// HoldsUniqueKey reports whether a new job with the same unique key counts as a duplicate of this job. That is so only
+// while this job waits for its first attempt. Once it has begun, it may miss the rows that the new job's transaction
+// writes, so the new job must run too.
 func (i Item) HoldsUniqueKey() bool { return i.State == occurrence.Waiting && i.Epoch == 0 }
 
 // Replace cancels a waiting job, because a new job, whose id is byID, has the same unique key and replaces it.
@@ -162,8 +166,9 @@ func Replace(i Item, byID string, now time.Time) Item {
 }
 
 // CanTakePlace reports whether a new job inherits the queue position of the job that it replaces, instead of going to
-// the end. It doesn't if it was enqueued with a delay or a time, which asks for a later start, or if it would overtake
-// earlier jobs of another order key. A job that is not due has a position only among the jobs with its order key.
+// the end of the queue. The new job must have no delay or start time of its own. If it has an order key, the replaced
+// job must have the same key, or the new job could overtake earlier jobs of its key. If it has none, the replaced job
+// must already be due.
 func CanTakePlace(added, replaced Item) bool {
 	if !added.NotBefore.IsZero() {
 		return false
@@ -174,9 +179,9 @@ func CanTakePlace(added, replaced Item) bool {
 	return !replaced.DueAt.After(added.RecordedAt)
 }
 
-// TakePlace moves a new job to the queue position of the job that it replaces. The new job gets the replaced job's
-// times, so that it is as old as the work that it stands for. It also gets the sequence number (Number) just before
-// that of the replaced job, which must be free.
+// TakePlace moves a new job to the queue position of the job that it replaces, and returns the new job. The new job
+// gets the replaced job's enqueue time, and its due time if that is earlier, so that the work keeps its age. Its
+// sequence number, Number, becomes the replaced job's minus one, which no other job may have.
 func TakePlace(added, replaced Item) Item {
 	added.Number = replaced.Number - 1
 	added.RecordedAt = replaced.RecordedAt
@@ -189,12 +194,12 @@ func TakePlace(added, replaced Item) Item {
 	return added
 }
 
-// Succeed applies the debounce limit maxDelay to a new job, added, that replaces a waiting job with the same unique
-// key, and returns the new job. maxDelay is the MaxDelay with which the new job was enqueued.
+// Succeed keeps debouncing from postponing work for ever. added is a new job that replaces a waiting job with the same
+// unique key, and maxDelay is the MaxDelay that added was enqueued with. Succeed returns added, due at most maxDelay
+// after the first job in the chain of replacements was enqueued.
 //
-// maxDelay counts from when the first job in the chain of replacements was enqueued. A due time alone would not end the
-// wait: jobs of one priority are claimed in the order of enqueueing, so behind a backlog each new job would be replaced
-// before it is claimed. A job whose maxDelay has passed therefore gets the next higher priority.
+// If that time has already passed, Succeed also raises the job's priority by one. Otherwise, in a queue with a backlog,
+// each new job would go to the end of the queue, and be replaced before it is claimed.
 func Succeed(added, replaced Item, maxDelay time.Duration) Item {
 	added.FirstRecordedAt = cmp.Or(replaced.FirstRecordedAt, replaced.RecordedAt)
 	added.limitDelay(added.FirstRecordedAt, maxDelay)
