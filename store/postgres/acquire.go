@@ -63,9 +63,9 @@ func (s *Store) acquirePrimary(ctx context.Context, source func(context.Context)
 	return conn, nil
 }
 
-// acquireAnswering takes a connection from the store's pool. If that times out because a server does not answer, it
-// makes later calls avoid that server: it resets the pools, or switches to a temporary second pool (the detour) while
-// the store's pool is still trying to connect.
+// acquireAnswering takes a connection from the store's pool, and steers later calls away from a server that has stopped
+// answering. If a timeout shows that idle connections hang, it resets the pools. If new connections hang, later calls
+// use a temporary second pool until those connection attempts have ended.
 func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
 	f := &s.shared.failover
 	if f.isDetouring.Load() {
@@ -84,7 +84,8 @@ func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
 		return conn, err
 	}
 	stat := s.pool.Stat()
-	// Idle connections remain, so the pool's ping of one has hung. Pings of the others would hang too.
+	// The wait timed out although the pool has idle connections, so its ping of one must have hung. Drop them all,
+	// because the others lead to the same silent server.
 	if stat.IdleConns() > 0 {
 		s.leaveServer()
 	}
@@ -111,7 +112,7 @@ func (s *Store) acquireOrReserve(ctx context.Context, pool *pgxpool.Pool) (*pgxp
 	}
 	conn, err = s.acquireReserve(ctx)
 	if err != nil {
-		return pool.Acquire(ctx) // the reserve pool has failed, perhaps at the server's connection limit
+		return pool.Acquire(ctx) // no reserve connection, perhaps at max_connections, so wait for the main pool
 	}
 	return conn, nil
 }
@@ -149,8 +150,8 @@ func (s *Store) acquireError(ctx context.Context, err error, started time.Time) 
 	return wrap(explainParameter(err, s.pool.Config().ConnString()), time.Since(started))
 }
 
-// release returns a connection to its pool. A store may hold only one connection of the reserve pool, which serves
-// urgent calls, so releasing that connection also lets the store take the next one.
+// release returns a connection to its pool. If it came from the reserve pool for urgent calls, release also lets the
+// store take another from there, since a store may hold only one at a time.
 func (s *Store) release(conn *pgxpool.Conn) {
 	conn.Release()
 	if s.reserveSlot.conn.CompareAndSwap(conn, nil) {
@@ -184,7 +185,8 @@ func (s *Store) acquireLong(ctx context.Context, lane group.Lane) (_ *pgxpool.Co
 			source = s.shared.overflow.Acquire
 		}
 		conn, err := s.acquirePrimary(wait, source)
-		// The server may be at its connection limit, so give up the extra connection and wait for one of the pool.
+		// Opening the extra connection outside the pool has failed, perhaps because the server is at max_connections.
+		// Wait for a connection of the pool instead.
 		if err != nil && isOverflow && ctx.Err() == nil {
 			taken.ReleaseAfter(overflowPause)
 			continue
@@ -228,7 +230,7 @@ func acquireUnlessExhausted(ctx context.Context, pool *pgxpool.Pool) (_ *pgxpool
 // A reserveSlot limits a store to one connection at a time from the reserve pool, which several stores share for urgent
 // calls such as lease renewals. So a store whose tables are locked can't take the whole reserve from the others.
 type reserveSlot struct {
-	taken chan struct{}                // has capacity 1, and is full while the store holds or awaits a connection
+	taken chan struct{}                // a semaphore of size 1, taken before acquiring from the reserve pool
 	conn  atomic.Pointer[pgxpool.Conn] // the connection that the store holds from the reserve pool, or nil
 }
 

@@ -35,9 +35,9 @@ import (
 //     From then on the library buffers no writes, and the [fuse] closes the connection if the body sends anything after
 //     the transaction has ended.
 
-// A bodyTx is the [pgx.Tx] that the callback of [Store.InTx] gets for its own statements. InTx sends BEGIN and COMMIT
-// itself, so the embedded Tx is only a handle, for which pgx has sent no BEGIN. Methods that pgx adds to the interface
-// are inherited from that handle.
+// A bodyTx is the [pgx.Tx] on which the callback of [Store.InTx] runs its own statements. InTx sends BEGIN and COMMIT
+// itself, so the embedded pgx.Tx has begun no transaction, and only forwards statements to the connection. It is
+// embedded so that bodyTx inherits any method that pgx adds to the interface.
 type bodyTx struct {
 	pgx.Tx          // never committed or rolled back, so that every InTx on the connection can reuse it
 	ended  pgx.Tx   // fails each call with pgx.ErrTxClosed; for calls that must not reach the server
@@ -50,8 +50,9 @@ type bodyTx struct {
 // noTransactionOptions make pgx return a Tx without beginning a transaction on the server.
 var noTransactionOptions = pgx.TxOptions{BeginQuery: "SELECT 1", CommitQuery: "SELECT 1"}
 
-// newBodyTx returns the [pgx.Tx] for the callback of one InTx attempt on conn. It caches two pgx handles with the
-// connection, one open and one closed, so only the first attempt on conn pays the round trips that create them.
+// newBodyTx returns the [pgx.Tx] for the callback of one InTx attempt on conn. That needs two of pgx's own Tx values:
+// an open one that forwards statements, and a closed one that rejects them. Creating them takes round trips, so they
+// are cached with the connection.
 func newBodyTx(ctx context.Context, conn *pgx.Conn, t *Tx) (*bodyTx, error) {
 	const key = "countersign"
 	endings := handlertx.CallerOf(ctx).Endings
@@ -129,7 +130,8 @@ func (b *bodyTx) flushed(ctx context.Context) pgx.Tx {
 		if err := t.body.explain(s.run(ctx)); err != nil {
 			_ = t.abort(ctx, err, time.Now())
 			if conn := b.Tx.Conn(); conn.PgConn().TxStatus() == 'I' {
-				// No transaction is open, so a user who kept the connection would write in autocommit mode.
+				// BEGIN has failed or the transaction has ended. Close the connection, or a user who holds it would
+				// write in autocommit mode.
 				_ = conn.Close(ctx)
 			}
 			return b.ended
@@ -159,22 +161,22 @@ func (b *bodyTx) guardedFor(ctx context.Context, sql string, args []any) pgx.Tx 
 
 var errOnlyInTxEnds = fmt.Errorf("postgres: InTx ends the transaction when its body returns: %w", store.ErrTxDone)
 
-// Commit does nothing and returns an error, because only InTx commits. It records the call for the HTTP middleware of
-// package idempotency.
+// Commit returns an error and commits nothing, because InTx commits when its callback returns. In an HTTP handler, it
+// also tells the idempotency middleware that the handler asked to commit.
 func (b *bodyTx) Commit(context.Context) error {
 	b.endings.NoteCommit()
 	return errOnlyInTxEnds
 }
 
-// Rollback does nothing and returns an error: to roll back, return an error from InTx's callback. An HTTP handler
-// responds with an error status instead, so Rollback records the call for the middleware of package idempotency.
+// Rollback returns an error and rolls nothing back: to roll back, return an error from InTx's callback. In an HTTP
+// handler, it also tells the idempotency middleware, which rolls back if the response has an error status.
 func (b *bodyTx) Rollback(context.Context) error {
 	b.endings.NoteRollback()
 	return errOnlyInTxEnds
 }
 
-// refuse returns the error for a user's SQL text that would begin or end a transaction. It treats the statements COMMIT
-// and ROLLBACK like calls of b.Commit and b.Rollback, which record them for the HTTP middleware.
+// refuse returns the error for a user's SQL text that would begin or end a transaction. For a COMMIT or ROLLBACK it
+// calls b.Commit or b.Rollback, so that the idempotency middleware learns what an HTTP handler has asked for.
 func (b *bodyTx) refuse(ctx context.Context, sql string) error {
 	word, rest := nextToken(sql)
 	if !isControl(word, rest) {
@@ -203,7 +205,8 @@ func (b *bodyTx) Begin(ctx context.Context) (pgx.Tx, error) {
 
 func (b *bodyTx) LargeObjects() pgx.LargeObjects {
 	tx, err := b.nest(context.Background())
-	if err != nil { // LargeObjects can't return an error, so keep the transaction from committing
+	// LargeObjects has no error result. So report err by failing the whole transaction.
+	if err != nil {
 		b.tx.mu.Lock()
 		defer b.tx.mu.Unlock()
 		_ = b.tx.abort(context.Background(), err, time.Now())
@@ -212,14 +215,16 @@ func (b *bodyTx) LargeObjects() pgx.LargeObjects {
 	return tx.LargeObjects()
 }
 
-// nest returns the pgx handle for savepoints and large objects, and creates it at the first call. Those objects keep
-// their handle, so it must be one that [bodyTx.end] can close when the transaction is over.
+// nest returns the pgx.Tx from which the user's savepoints and large objects are made, and creates it at the first
+// call. It is separate from the embedded pgx.Tx, which is reused and never closed. So [bodyTx.end] can close it, which
+// makes those objects unusable after the transaction.
 func (b *bodyTx) nest(ctx context.Context) (pgx.Tx, error) {
 	tx := b.unbuffered(ctx)
 	if tx == b.ended {
 		return tx, nil
 	}
-	if len(b.nested) > 0 { // pgx numbers savepoints per handle, so a second handle would repeat their names
+	// Reuse the first pgx.Tx. Each one numbers its savepoints from the start, so a second would repeat their names.
+	if len(b.nested) > 0 {
 		return b.nested[0], nil
 	}
 	tx, err := tx.Conn().BeginTx(ctx, noTransactionOptions)
@@ -229,10 +234,9 @@ func (b *bodyTx) nest(ctx context.Context) (pgx.Tx, error) {
 	return tx, err
 }
 
-// unbuffered prepares the transaction for user statements that bypass this package, and returns the pgx handle for
-// them. It protects against a COMMIT by the user, and starts watching the connection for the transaction's end. From
-// then on, the library sends its writes at once, so that they stay in order with the user's statements, and a rollback
-// to a savepoint undoes them too.
+// unbuffered stops buffering the library's writes, and returns the pgx.Tx for the user's statements. Call it before the
+// user gets direct access to the connection. Writes that are sent at once stay in order with the user's statements and
+// savepoints. unbuffered also blocks a COMMIT by the user, and any statement after the transaction's end.
 func (b *bodyTx) unbuffered(ctx context.Context) pgx.Tx {
 	tx := b.guarded(ctx)
 	t := b.tx
@@ -258,9 +262,10 @@ func (b *bodyTx) end() {
 	}
 }
 
-// plainRows wraps the rows of a user's single parameterised statement. Such a statement can't commit, so it runs
-// without the guard, InTx's protection against a COMMIT by the user. The guard is needed only if the user takes the
-// connection from the rows. Nothing can be sent while the rows are open, so the guard is then set when they are closed.
+// plainRows wraps the rows of a user's query in InTx, to notice if the user calls Conn on them. The query is a single
+// statement with parameters, which can't commit, so InTx has not blocked COMMIT for it. With the connection, the user
+// could commit. So after a call of Conn, plainRows blocks COMMIT as soon as the rows are closed and the connection can
+// send again.
 type plainRows struct {
 	pgx.Rows
 	body *bodyTx
@@ -279,9 +284,8 @@ func (r *plainRows) Conn() *pgx.Conn {
 	return r.Rows.Conn()
 }
 
-// Close implements [pgx.Rows]. If the user has taken the connection from the rows, Close protects the transaction
-// against a COMMIT sent on it. pgx also closes rows at their end and after an error, so the other methods call Close
-// then.
+// Close closes the rows. If the user has called Conn on them, it then blocks any COMMIT on that connection. pgx also
+// closes rows by itself, after the last row or an error, so Next, Scan and Values call Close in those cases.
 func (r *plainRows) Close() {
 	r.Rows.Close()
 	r.isClosed = true
@@ -291,7 +295,7 @@ func (r *plainRows) Close() {
 	}
 }
 
-// Next implements [pgx.Rows].
+// Next advances to the next row, as in [pgx.Rows]. If there is none, it calls r.Close.
 func (r *plainRows) Next() bool {
 	hasRow := r.Rows.Next()
 	if !hasRow {
@@ -300,14 +304,14 @@ func (r *plainRows) Next() bool {
 	return hasRow
 }
 
-// Values implements [pgx.Rows].
+// Values returns the current row's decoded values, as in [pgx.Rows]. If the rows have failed, it calls r.Close.
 func (r *plainRows) Values() ([]any, error) {
 	values, err := r.Rows.Values()
 	r.closeIfFailed()
 	return values, err
 }
 
-// Scan implements [pgx.Rows].
+// Scan copies the current row's columns into dest, as in [pgx.Rows]. If the rows have failed, it calls r.Close.
 func (r *plainRows) Scan(dest ...any) error {
 	err := r.Rows.Scan(r.hideFrom(dest)...)
 	r.closeIfFailed()
@@ -320,8 +324,8 @@ func (r *plainRows) closeIfFailed() {
 	}
 }
 
-// hideFrom returns the destinations for a scan, with a [pgx.RowScanner] wrapped so that it scans from r. pgx would pass
-// the scanner its own rows, which give out the connection with no protection against a COMMIT by the user.
+// hideFrom returns the scan destinations dest, changed so that a user's [pgx.RowScanner] receives r instead of pgx's
+// own rows. From pgx's rows, the scanner could take the connection unnoticed, and send COMMIT on it.
 func (r *plainRows) hideFrom(dest []any) []any {
 	if len(dest) != 1 {
 		return dest
@@ -339,9 +343,10 @@ type plainScanner struct {
 	rows    *plainRows
 }
 
-// ScanRow implements [pgx.RowScanner].
+// ScanRow calls the user's scanner with the library's wrapper around rows, which notices if the scanner takes the
+// connection. It implements [pgx.RowScanner].
 func (s plainScanner) ScanRow(rows pgx.Rows) error {
-	s.rows.Rows = rows // for QueryRow, this is the first place where pgx shows the rows
+	s.rows.Rows = rows // fill in the wrapper, which is still empty after QueryRow because a pgx.Row hides its rows
 	return s.scanner.ScanRow(s.rows)
 }
 
@@ -349,10 +354,11 @@ func (s plainScanner) ScanRow(rows pgx.Rows) error {
 // connection during Scan, plainRow protects the transaction against a COMMIT sent on that connection.
 type plainRow struct {
 	row  pgx.Row
-	rows plainRows // its Rows are nil until pgx has passed them to a [pgx.RowScanner]
+	rows plainRows // the wrapper that a user's [pgx.RowScanner] scans from; empty unless Scan gets such a scanner
 }
 
-// Scan implements [pgx.Row].
+// Scan copies the query's first row into dest, as in [pgx.Row]. If dest is a [pgx.RowScanner] that takes the
+// connection, Scan afterwards blocks any COMMIT on that connection.
 func (r *plainRow) Scan(dest ...any) error {
 	err := r.row.Scan(r.rows.hideFrom(dest)...)
 	if r.rows.Rows != nil {
@@ -366,7 +372,7 @@ func (r *plainRow) Scan(dest ...any) error {
 // between, even if another has begun.
 type guard struct {
 	set, release string
-	code         string // the SQLSTATE with which release fails if the transaction has ended
+	code         string // the SQLSTATE of the release statement's error if the callback has ended the transaction
 }
 
 // commitRefusal is the name of a setting that does not exist. The cursor with which InTx blocks a user's COMMIT reads
@@ -382,8 +388,9 @@ var (
 		code:    "34000",
 	}
 
-	// settingGuard detects a COMMIT by InTx's callback, but can't prevent it. It takes no snapshot, so it is used for a
-	// callback that begins with SET TRANSACTION, which the server refuses after the first snapshot.
+	// settingGuard detects a COMMIT by InTx's callback through a SET LOCAL value, but can't prevent the COMMIT. It is
+	// for a callback that runs SET TRANSACTION. The server refuses that statement once a snapshot was taken, and SET
+	// LOCAL takes none.
 	settingGuard = guard{
 		set:     "SET LOCAL countersign.guard = 1",
 		release: "SELECT pg_catalog.current_setting('countersign.guard')::integer",
@@ -391,10 +398,12 @@ var (
 	}
 )
 
-// guardedAfterNeed is how many InTx attempts declare the guard, the cursor that blocks a user's COMMIT, together with
-// BEGIN after one callback has needed it. Declaring it later can take a round trip. Other attempts leave the cursor
-// out, because the server plans it each time, which makes it the most expensive statement of a small transaction. A
-// callback that only calls the library and runs single parameterised statements never needs it.
+// guardedAfterNeed is for how many InTx attempts the store keeps declaring the cursor that blocks a user's COMMIT in
+// advance, once a callback has needed that cursor. Sending it with BEGIN can save a round trip.
+//
+// Otherwise the cursor is declared only on demand, because it is the most expensive statement of a small transaction:
+// the server plans it each time. A callback never needs it if it only calls the library and runs single statements with
+// parameters.
 const guardedAfterNeed = 1000
 
 // expectsGuardNeed reports whether a new InTx attempt should begin with the cursor that blocks a user's COMMIT, because
@@ -412,8 +421,8 @@ func (t *Tx) needGuard() {
 		return
 	}
 	t.body.lacksGuard = false
-	// A failed transaction can't commit, so it needs no protection. If the user begins another transaction, the guard's
-	// release statement still fails there, before InTx's COMMIT.
+	// Skip the cursor that blocks COMMIT if the transaction has failed, since it can't commit anyway. If the user then
+	// begins a new transaction, InTx still notices: closing the missing cursor fails before InTx's own COMMIT.
 	if buffer.conn.PgConn().TxStatus() != 'E' {
 		buffer.pending = append(buffer.pending, &pgsql.Statement{Text: t.body.guard.set})
 	}
@@ -441,21 +450,21 @@ func isLateSetTransaction(err error) bool {
 	return e != nil && e.Code == activeTransaction && e.Routine != "PreventInTransactionBlock"
 }
 
-// A fuse stops a connection from sending once its transaction has ended; the fuse is then "blown". It is for statements
-// of InTx's callback that bypass this package, and would otherwise run in autocommit mode.
+// A fuse stops a connection from sending once InTx's transaction has ended. Otherwise a callback that uses the
+// connection directly could go on writing in autocommit mode.
 //
-// An armed fuse reads pgx's protocol trace, the only hook that pgx offers on an open connection. The trace is slow,
-// because it formats each parameter and row as text, and it can't be paused, because nothing would resume it before the
-// next statement. So on database/sql a [statementHook], which sees all statements anyway, blows the fuse without arming
-// it.
+// The fuse learns of the transaction's end from pgx's protocol trace, the only hook that pgx offers on an open
+// connection. Tracing is slow, because it formats each parameter and row as text. It can't be paused either, because
+// nothing would resume it before the next statement. So on database/sql the fuse does not trace: the [statementHook]
+// sees all statements anyway, and sets blown itself.
 type fuse struct {
 	frontend *pgproto3.Frontend // the connection's protocol layer while it is traced; otherwise nil
 	socket   net.Conn
 	blown    atomic.Bool // the transaction has ended while InTx's callback was running
 
-	// hasHeldWrites says that the library had to buffer writes although it can't intercept the user's statements, which
-	// can therefore overtake those writes. hasLostOrder says that a rollback to a savepoint has followed. That may have
-	// undone the wrong writes, so the transaction must not commit.
+	// hasHeldWrites and hasLostOrder detect a rollback to a savepoint that may have undone the wrong library writes.
+	// hasHeldWrites says that writes were buffered at a time when the user's statements could overtake them.
+	// hasLostOrder says that such a rollback came later, so the transaction must not commit.
 	hasHeldWrites, hasLostOrder atomic.Bool
 }
 
@@ -472,7 +481,8 @@ func (f *fuse) Write(line []byte) (int, error) {
 	switch {
 	case bytes.HasPrefix(line, []byte("B\tReadyForQuery\t")) && bytes.HasSuffix(line, []byte("I\n")):
 		f.blown.Store(true)
-		_ = f.socket.SetWriteDeadline(time.Unix(1, 0)) // makes batches fail too, which pgx can send without a trace
+		// Make all further writes to the socket fail. That also stops batches, which pgx can send without tracing them.
+		_ = f.socket.SetWriteDeadline(time.Unix(1, 0))
 	case f.blown.Load() && bytes.HasPrefix(line, []byte("F\t")): // the client is about to send a protocol message
 		_ = f.socket.Close()
 	case f.hasHeldWrites.Load() && bytes.HasPrefix(line, []byte("B\tCommandComplete\t")) && bytes.Contains(line, []byte("ROLLBACK")):
@@ -484,7 +494,8 @@ func (f *fuse) Write(line []byte) (int, error) {
 // disarm stops the protocol trace, and lets the connection send again. A connection that the fuse has closed stays
 // closed.
 func (f *fuse) disarm(conn *pgx.Conn) {
-	if f.frontend == nil || conn.IsClosed() { // pgx closes in the background, and still reads the trace hook
+	// Do nothing if tracing is off. Nor touch a closed connection, whose trace pgx may still use in the background.
+	if f.frontend == nil || conn.IsClosed() {
 		return
 	}
 	f.frontend.Untrace()
@@ -499,9 +510,9 @@ func isPlain(sql string, args []any) bool {
 	return len(args) > 0 && !slices.ContainsFunc(args, isOption) && !strings.Contains(sql, ";") && !controlsTransaction(sql)
 }
 
-// isForbidden reports whether InTx's callback may not run sql, because sql begins or ends a transaction. A single
-// statement with parameters is always allowed: it can't do either, though it may look so if it is the name of a
-// prepared statement, such as "start".
+// isForbidden reports whether sql begins or ends a transaction, which InTx's callback must not do. A single statement
+// with parameters can do neither, so it is never forbidden. That allows calls of a prepared statement with a name like
+// "start".
 func isForbidden(sql string, args []any) bool {
 	hasParameters := slices.ContainsFunc(args, func(arg any) bool { return !isOption(arg) })
 	return (!hasParameters || strings.Contains(sql, ";")) && controlsTransaction(sql)
@@ -518,7 +529,7 @@ func isOption(arg any) bool {
 
 // controlsTransaction reports whether one of the statements in sql begins or ends a transaction.
 func controlsTransaction(sql string) bool {
-	inFunction := false // BEGIN ATOMIC … END has semicolons inside
+	inFunction := false // inside a function body, BEGIN ATOMIC … END, whose END is not a commit
 	for sql != "" {
 		token, rest := nextToken(sql)
 		if inFunction && strings.EqualFold(token, "END") {

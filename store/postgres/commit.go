@@ -60,13 +60,16 @@ func (s *Store) commitWithoutStandby(ctx context.Context, conn *pgx.Conn, statem
 	return err
 }
 
-// commitInBatch sends the statements and COMMIT in one round trip. One of the statements may fill in state. If state
-// then shows a synchronous standby, commitInBatch also waits until the standby has confirmed the commit.
+// commitInBatch sends the statements and COMMIT in one round trip. It then waits for the synchronous standby to confirm
+// the commit, if state says that there is one. state is read after the round trip, so one of the statements can fill it
+// in.
 func (s *Store) commitInBatch(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, state *sessionState) error {
 	end := &pgsql.Statement{Text: "COMMIT"}
 	err := pgxSession{conn}.run(ctx, append(statements, end)...)
 	if end.Tag == "COMMIT" { // the transaction has committed, even if the connection failed afterwards
-		return s.confirm(ctx, conn, *state) // a batch does not show whether the wait for a standby was cancelled
+		// Wait for the synchronous standby, if any. COMMIT's own wait may have been cancelled, and a batch doesn't show
+		// that.
+		return s.confirm(ctx, conn, *state)
 	}
 	return failedCommit(conn, end, err)
 }
@@ -185,7 +188,7 @@ func rollback(conn *pgx.Conn) {
 // transaction, and not once per connection, because settings can change at any time and a pooler can switch servers.
 type sessionState struct {
 	server      serverID // identifies the server process; 0 until the server has answered
-	transaction int64    // identifies a transaction that the caller has begun, by its start time in microseconds
+	transaction int64    // the start time in microseconds of a caller's own transaction, which identifies it
 	hasStandby  bool     // commits wait for a synchronous standby
 	hasSnapshot bool     // all statements read one snapshot: REPEATABLE READ or SERIALIZABLE
 }
@@ -199,8 +202,8 @@ const selectServerID = "(pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_
 // These SQL expressions read the standbys and the isolation level. They are columns of the query for a [sessionState].
 const (
 	standbyNames = "pg_catalog.current_setting('synchronous_standby_names')"
-	// waitedFor is the SQL for the list of synchronous standby names. It yields NULL if there are names but commits
-	// don't wait for those standbys.
+	// waitedFor is the SQL expression for the synchronous standbys that commits wait for. It yields their names, or ''
+	// if none is configured. It yields NULL if some are configured but commits don't wait for them.
 	waitedFor = "CASE WHEN " + standbyNames + " = '' OR pg_catalog.current_setting('synchronous_commit') NOT IN ('off', 'local')" +
 		" AND NOT pg_catalog.pg_is_in_recovery() THEN " + standbyNames + " END"
 	isolationLevel = "pg_catalog.current_setting('transaction_isolation')"
@@ -212,9 +215,9 @@ const (
 const flushAtCommit = "CASE pg_catalog.current_setting('synchronous_commit')" +
 	" WHEN 'off' THEN pg_catalog.set_config('synchronous_commit', 'local', true) END"
 
-// A stateQuery is a SELECT that returns the server's id, its synchronous standbys and the isolation level, and may have
-// further columns. It also turns synchronous_commit on if it is off ([flushAtCommit]), because every transaction that
-// writes the library's records runs a stateQuery before its commit.
+// A stateQuery is a SELECT that returns the server's id, its synchronous standbys and the isolation level, and perhaps
+// more columns. Every transaction that writes the library's rows runs one before COMMIT. So the query also makes that
+// commit durable, by turning synchronous_commit on if it is off.
 type stateQuery struct {
 	carrier *pgsql.Carrier
 	types   []driver.Type
@@ -266,21 +269,21 @@ func (s *Store) recordState(row []any) sessionState {
 	return state
 }
 
-// freshState is how long a transaction's commit may rely on an earlier query that found no synchronous standby. A
-// standby that is added within that time is missed. The server promises nothing for such commits either, because each
-// of its processes adopts a new standby separately.
+// freshState is how long a query result of "no synchronous standby" stays valid, so that a commit need not ask again.
+// The commit misses a standby that is added within that time. Postgres gives no guarantee in that moment either,
+// because each server process notices a new standby at a different time.
 const freshState = 10 * time.Millisecond
 
-// hasJustSeenNoStandby reports whether the transaction has found out within [freshState] that there is no synchronous
-// standby, so that its commit need not ask again. It is false if the server names any standby, because the user's
-// statements could have changed synchronous_commit.
+// hasJustSeenNoStandby reports whether the commit can skip its query for synchronous standbys, because the transaction
+// found none less than [freshState] ago. It is always false once the store has seen synchronous_standby_names set. The
+// user's statements could then turn the wait on, through synchronous_commit.
 func (t *Tx) hasJustSeenNoStandby() bool {
 	return t.snapshot.server != 0 && !t.store.hasNamedStandby.Load() && time.Since(t.snapshot.askedAt) < freshState
 }
 
-// renewState queues a new query for the server's standbys before st, if the transaction's last answer will soon be too
-// old for the commit to rely on. The query is nearly free there, because st needs a preceding statement for the
-// planner's settings anyway. It saves a statement in the commit that soon follows.
+// renewState queues a query for the server's synchronous standbys ahead of st, so that the coming commit need not ask.
+// It does so only if the transaction's last such result is about to expire. The query is nearly free here, because it
+// shares the statement that applies st's planner settings.
 func (t *transaction) renewState(st *pgsql.Statement) {
 	_, isBuffered := t.s.(*bufferedSession)
 	now := time.Now()

@@ -26,7 +26,7 @@ const (
 // the length limit for channel names.
 func channel(schema string) string {
 	h := fnv.New128a()
-	_, _ = h.Write([]byte("countersign/events/" + schema)) // never fails
+	_, _ = h.Write([]byte("countersign/events/" + schema)) // writing to a hash never fails
 	return "countersign_events_" + hex.EncodeToString(h.Sum(nil))
 }
 
@@ -39,9 +39,9 @@ func notifyStatements(schema string, notifications []string) []*pgsql.Statement 
 	return all
 }
 
-// notify sends notifications to other processes in the background, and ignores failures. They are not part of the
-// transaction that caused them, because the server commits transactions with a NOTIFY one at a time, each with its own
-// wait for the disk.
+// notify sends NOTIFY to other processes in the background, and ignores failures. Call it after the commit. NOTIFY
+// stays out of the transaction itself, because Postgres commits transactions that contain one serially, each with its
+// own disk flush.
 func (s *Store) notify(notifications []string) {
 	s.teller.Tell(&s.calls, notifications, func(ctx context.Context, notifications []string) {
 		if conn, err := s.acquireAnswering(ctx); err == nil {

@@ -26,25 +26,32 @@ import (
 // whole transaction of the library's own, as part of an [ownTx], or a single library call in a user's [Tx]. Its writes
 // are queued, and sent with the next read or at the end.
 type transaction struct {
-	store         *Store
-	s             session
-	body          *bodyRun           // the state of InTx's current attempt; nil outside of InTx
-	queued        []*pgsql.Statement // unsent statements, which go first in the next round trip
-	sent          bool               // at least one round trip was made
-	wrote         bool               // a write was queued or sent
-	failsOnLock   bool               // others wait for this transaction, so a lock timeout is not retried
-	notifications []string           // the NOTIFY payloads to send to other processes after the commit
-	now           time.Time          // the server's time, as of the last lock or call of Now
-	failed        error              // the error of a statement; the transaction can't go on after it
+	store  *Store
+	s      session
+	body   *bodyRun           // the state of InTx's current attempt; nil outside of InTx
+	queued []*pgsql.Statement // unsent statements, which go first in the next round trip
+	sent   bool               // at least one round trip was made
+	wrote  bool               // a write was queued or sent
+	// failsOnLock makes a lock timeout final, instead of retrying with a longer one, because other calls are waiting
+	// for this transaction.
+	failsOnLock   bool
+	notifications []string  // the NOTIFY payloads to send to other processes after the commit
+	now           time.Time // the server's time at the last locking read, or the estimate that Now has made
+	failed        error     // the error of a statement; the transaction can't go on after it
 
 	// snapshot is what the library knows about the user's transaction. It is nil in the library's own transactions, and
 	// in a call that only reads.
-	snapshot        *snapshot
-	locked          bool // the transaction has locked rows
-	reliesOnAbsence bool // the transaction has asked for an advisory lock, or has found no row to lock
+	snapshot *snapshot
+	locked   bool // the transaction has locked rows
+	// reliesOnAbsence says that the library call may depend on a row not existing: it has asked for an advisory lock,
+	// or a locking read has found no row. Above READ COMMITTED, its look-ups by key may then need a second check,
+	// against a fresh snapshot.
+	reliesOnAbsence bool
 	skipsLocked     bool // the transaction has read with SKIP LOCKED, as a poll for work does
 
-	estimatesTime bool // Now extrapolates from the server's last reported time; locking reads don't query the clock
+	// estimatesTime makes Now estimate the server's time from an earlier answer, so that locking reads need not query
+	// the server's clock.
+	estimatesTime bool
 }
 
 // run sends the queued statements and then the given ones, in one round trip. After a failure, it only returns that
@@ -115,9 +122,9 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	return t.checkSnapshot(ctx, rest)
 }
 
-// readUnlocked runs reads that lock no rows. Above READ COMMITTED, a library call in InTx reads on a second connection
-// if it can. At SERIALIZABLE, a read inside the transaction would take a predicate lock on a page of the library's
-// index, and handlers of unrelated messages would abort each other.
+// readUnlocked runs reads that lock no rows. In InTx at REPEATABLE READ or SERIALIZABLE, it uses a second connection if
+// it can. That avoids SERIALIZABLE's predicate locks on the library's index pages, through which handlers of unrelated
+// messages would abort each other.
 func (t *transaction) readUnlocked(ctx context.Context, reads []*driver.Read) error {
 	s := t.snapshot
 	if s != nil && t.body != nil && !t.locked && t.store.expectsSnapshot.Load() && !slices.ContainsFunc(reads, s.isPinned) {
@@ -175,8 +182,11 @@ func (t *transaction) Write(_ context.Context, writes ...driver.Write) error {
 	return nil
 }
 
-// DeleteAll implements [driver.Tx]. It sends the deletion at once. There may be much to delete, so it lifts the
-// client's time limit for this and later round trips of t, unless statements are being buffered for InTx.
+// DeleteAll deletes the table's rows whose primary keys begin with key, and returns their number. It sends the
+// statement at once. It implements [driver.Tx].
+//
+// A large deletion can be slow, so DeleteAll turns off the client's timeout for t's remaining round trips. The timeout
+// stays on while InTx buffers t's statements.
 func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ...any) (int, error) {
 	deletion := t.store.texts.DeleteAll(table, key)
 	t.wrote = true
@@ -190,9 +200,9 @@ func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ..
 	return int(deletion.Number()), nil
 }
 
-// Reserve implements [driver.Tx]. It queues a statement that takes an advisory lock on a hash of the name. Two names
-// with the same hash would only wait for each other. In InTx the statement does not wait: if another transaction holds
-// the lock, the attempt ends and is repeated later.
+// Reserve queues a statement that takes a transaction-level advisory lock on a hash of name. A hash collision only
+// causes needless waiting. In InTx the statement does not wait for the lock: if another transaction holds it, the
+// attempt ends and is retried later. Reserve implements [driver.Tx].
 func (t *transaction) Reserve(_ context.Context, name string) error {
 	number := t.store.lockNumberOf(name)
 	t.reliesOnAbsence = true
@@ -219,9 +229,11 @@ func (t *transaction) Notify(text string) {
 	}
 }
 
-// Now implements [driver.Reader]. It returns the server's time as of the transaction's last row lock. Before any such
-// lock, or once the transaction has queued for advisory locks ([ownTx.Enqueue]), Now estimates the server's current
-// time, and asks the server only if there is no estimate.
+// Now returns the database server's time, or that of [Options.Clock] if set. It implements [driver.Reader].
+//
+// After a locking read, that is the time at which the locks were granted. Before the first one, or after
+// [ownTx.Enqueue], it is an estimate from an earlier answer of the server. Now queries the server only if there is no
+// estimate.
 func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 	if t.store.options.Clock != nil {
 		return t.store.options.Clock.Now(), nil

@@ -147,11 +147,11 @@ type bufferedSession struct {
 	session
 	conn      *pgx.Conn
 	pending   []*pgsql.Statement // buffered statements, to be sent in order before any other statement on conn
-	hasSent   bool               // BEGIN was sent, so an idle connection means that the user has ended the transaction
-	hasWrites bool               // the library has written, so there is something to commit even if nothing was sent
+	hasSent   bool               // BEGIN was sent; if no transaction is open now, the user has ended it
+	hasWrites bool               // a library call has written rows, so InTx must commit even if BEGIN is unsent
 
-	// isEager is set if this package can't intercept the user's own statements in the transaction. The library's writes
-	// are then sent at once, and buffered only while the user's open rows block the connection.
+	// isEager turns off the buffering of the library's writes, except while the user's open rows block the connection.
+	// It is set if the user's statements bypass this package, and so could overtake buffered writes.
 	isEager bool
 }
 
@@ -174,8 +174,8 @@ func (s boundSession) run(ctx context.Context, statements ...*pgsql.Statement) (
 	if s.conn.PgConn().TxStatus() != 'I' {
 		return s.runInTime(ctx, statements)
 	}
-	// No transaction is open yet, so these statements are the ones that set lock_timeout. pgx may prepare them first,
-	// which waits without a limit if somebody has locked a whole table.
+	// This is the transaction's first round trip, so lock_timeout is not set yet. Preparing a statement could wait for
+	// ever on a locked table, so cancel such a wait from outside.
 	started := time.Now()
 	stuck := s.store.unlessStuck(s.conn, s.store.options.BusyTimeout, func() { err = s.runInTime(ctx, statements) })
 	if stuck && err != nil {
@@ -187,13 +187,16 @@ func (s boundSession) run(ctx context.Context, statements ...*pgsql.Statement) (
 // runInTime sends the statements, and gives up if the server has not answered within [Store.answerLimit]. It sets the
 // socket's deadline directly, as pgx does when a context ends, which saves a context and a timer in each round trip.
 func (s boundSession) runInTime(ctx context.Context, statements []*pgsql.Statement) error {
-	if s.conn.PgConn().IsBusy() { // pgx refuses the statements, and the deadline belongs to the user's open rows
+	// The user's rows are still open, so pgx will reject the statements. Leave the socket's deadline as it is, because
+	// it applies to those rows.
+	if s.conn.PgConn().IsBusy() {
 		return s.session.run(ctx, statements...)
 	}
 	socket := s.conn.PgConn().Conn()
 	_ = socket.SetDeadline(time.Now().Add(s.store.answerLimit())) // if the socket is closed, the statements fail
 	err := s.session.run(ctx, statements...)
-	if !s.conn.IsClosed() { // pgx closes a connection in the background, with a deadline of its own
+	// Clear the deadline, unless pgx is closing the connection in the background and has set its own.
+	if !s.conn.IsClosed() {
 		_ = socket.SetDeadline(time.Time{})
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -217,9 +220,9 @@ func (s *Store) withAnswerLimit(ctx context.Context) (context.Context, context.C
 	return context.WithTimeout(ctx, s.answerLimit())
 }
 
-// unlessStuck calls run, which sends statements on conn, and cancels the current statement if it is waiting for a lock
-// after limit. stuck reports whether a statement was cancelled. unlessStuck is for waits that no lock_timeout covers:
-// those of a statement outside a transaction, or of one that is being prepared while its table is locked.
+// unlessStuck calls run, which sends statements on conn, and cancels a statement that is still waiting for a lock after
+// limit. stuck reports whether it has cancelled one. Use it where lock_timeout is not set yet: outside a transaction,
+// or while a transaction's first statements are being prepared.
 func (s *Store) unlessStuck(conn *pgx.Conn, limit time.Duration, run func()) (stuck bool) {
 	watcher := startWatchdog(limit, func(running context.Context) bool {
 		if !s.waitsForLock(running, conn) {
@@ -249,9 +252,9 @@ func (s *Store) watchServer(conn *pgx.Conn, period time.Duration, server func() 
 	}).stop
 }
 
-// watchLastServer closes conn's socket if a failover replaces its server, until stop is called. It is for a connection
-// whose server is not known yet, and assumes the server that last answered the pool. If that server has restarted
-// unnoticed, one slow request loses its connection needlessly.
+// watchLastServer closes conn's socket if a failover replaces its server, until stop is called. It does not know which
+// server conn is on, and assumes the one that most recently answered any connection of the pool. If that server has
+// since restarted, the guess is wrong, and one slow request loses its connection needlessly.
 func (s *Store) watchLastServer(conn *pgx.Conn) (stop func() bool) {
 	server := serverID(s.shared.failover.lastServer.Load())
 	return s.watchServer(conn, watchPeriod, func() serverID { return server })
@@ -266,7 +269,7 @@ type watchdog struct {
 	isStopped bool
 	cancel    context.CancelFunc // cancels the checks; nil until the first period is over
 	running   sync.WaitGroup     // counts the goroutine that runs the checks
-	isDone    bool               // a check has returned true; read it only after waiting for running
+	isDone    bool               // the periodic check has returned true; read this only after running.Wait
 }
 
 // startWatchdog calls isDone after each period, until it returns true or the watchdog is stopped.

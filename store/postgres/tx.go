@@ -68,17 +68,18 @@ type Tx struct {
 
 type txMark = engine.Unwrapped[Tx]
 
-// A txState is the mutable part of a [Tx]. It is behind a pointer because [Tx.Record] has a value receiver, and so
-// copies the Tx. Record needs that receiver to stay in the method set of a Tx value, like the embedded method that it
-// forwards to.
+// A txState is the mutable part of a [Tx], which all copies of that Tx share. Copies arise because [Tx.Record] has a
+// value receiver. Record needs that receiver to be in the method set of a Tx value, like the embedded methods.
 type txState struct {
-	committed func() // marks the requests' results as safe to acknowledge; called only once the commit is certain
+	committed func() // sets AckSafe on the results of this transaction's library calls; call it after the commit
 	store     *Store
 	s         session   // sends the statements; a *bufferedSession while writes can be buffered
 	conn      *pgx.Conn // the connection of a pgx transaction that the caller has begun; otherwise nil
 	body      *bodyRun  // the state of InTx's current attempt; nil in a transaction that the caller has begun
 
-	driverLock *driverLock // database/sql's lock on the connection; nil unless requests use its driver directly
+	// driverLock is the lock that database/sql holds while it uses the connection. It is set only if library calls
+	// bypass database/sql and use the pgx connection underneath.
+	driverLock *driverLock
 
 	mu            sync.Mutex // held during each library call, so that the statements of two calls don't mix
 	done          bool       // InTx's callback or the transaction has ended; calls now get store.ErrTxDone
@@ -86,9 +87,15 @@ type txState struct {
 	notifications []string   // the NOTIFY payloads to send to other processes after the commit
 
 	snapshot snapshot
-	isUsed   bool // the library has read or written, so its results may need the standby's confirmation
-	hasWAL   bool // a transaction begun by the caller has written WAL, so its commit waits for the standby
-	wasEnded bool // SQL text has ended the caller's transaction, so a successful Commit call proves nothing
+	// isUsed says that the library has read or written in this transaction. If so, the commit must wait for the
+	// synchronous standby, if there is one.
+	isUsed bool
+	// hasWAL says that the library has already queued its dummy WAL write, which makes COMMIT wait for the synchronous
+	// standby. It is only for a transaction that the caller has begun.
+	hasWAL bool
+	// wasEnded says that the caller's own transaction was ended by SQL such as ROLLBACK, or can no longer commit. A
+	// later Commit call can then succeed without having committed the library's writes.
+	wasEnded bool
 }
 
 var (
@@ -96,8 +103,8 @@ var (
 	_ once.Tx       = (*Tx)(nil)
 )
 
-// newTx returns a Tx that can't send statements until the caller sets its session. settled tracks whether the
-// transaction has committed, which makes its results safe to acknowledge. s may be nil.
+// newTx returns a new Tx on the store s, which may be nil. Set the Tx's session, t.s, before using it. settled tells
+// the results of library calls whether the transaction has committed.
 func (s *Store) newTx(settled *countersign.Settlement) *Tx {
 	t := &Tx{txState: &txState{store: s}}
 	var of engine.Store
@@ -123,7 +130,8 @@ func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
 // instead of beginning transactions of its own.
 type joined struct{ t *Tx }
 
-// Writable implements [driver.Driver]. It returns an error if the transaction accepts no more requests.
+// Writable returns an error if the user's transaction accepts no more library calls, because it has ended or failed,
+// for example. It implements [driver.Driver].
 func (j joined) Writable(ctx context.Context) error {
 	j.t.mu.Lock()
 	defer j.t.mu.Unlock()
@@ -135,7 +143,8 @@ func (joined) Watch(context.Context, func(string)) (time.Duration, error) {
 	return 0, store.ErrNestedTransaction
 }
 
-// Now implements [driver.Reader].
+// Now returns the database server's current time, or that of [Options.Clock] if set. It estimates the server's time
+// from an earlier answer if it can. It implements [driver.Reader].
 func (j joined) Now(ctx context.Context) (now time.Time, err error) {
 	err = j.read(ctx, func(ctx context.Context, t *transaction) error {
 		now, err = t.Now(ctx)
@@ -144,8 +153,10 @@ func (j joined) Now(ctx context.Context) (now time.Time, err error) {
 	return now, err
 }
 
-// Read implements [driver.Reader]. In a transaction that the caller has begun, a read whose rows must survive a
-// failover (a Durable query) also makes the commit wait for the synchronous standby.
+// Read runs the reads in the user's open transaction. It implements [driver.Reader].
+//
+// Rows found by a query marked Durable must survive a failover. So if the caller has begun the transaction, Read then
+// also makes its commit wait for the synchronous standby. InTx does that by itself.
 func (j joined) Read(ctx context.Context, reads ...*driver.Read) error {
 	return j.read(ctx, func(ctx context.Context, x *transaction) error {
 		j.t.snapshot.markShown(reads)
@@ -206,9 +217,9 @@ func (j joined) Transact(ctx context.Context, body func(context.Context, driver.
 	}
 }
 
-// inBody runs body, one library call that may write, in the transaction of [Store.InTx]. It buffers the call's writes
-// until the next statement or the commit, if the session allows that. If body returns an error of its own before
-// writing, the transaction stays usable. Any other failure keeps the transaction from committing.
+// inBody runs one library call that may write, body, in the transaction of [Store.InTx]. Where possible, the call's
+// writes are buffered until the next statement or the commit. If body returns an error before it has written and no
+// statement has failed, the transaction stays usable. Any other failure keeps the transaction from committing.
 func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Context, driver.Tx) error) error {
 	started := time.Now()
 	if t.body.guard == settingGuard && t.snapshot.server == 0 {
@@ -243,8 +254,9 @@ func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Conte
 	return nil
 }
 
-// offer returns the [driver.Tx] for one library call inside InTx. That is x itself if InTx could run its callback
-// again. Otherwise it is a wrapper that forbids optimistic (deferred) inserts, whose failure needs such a retry.
+// offer returns the [driver.Tx] on which one library call inside InTx runs. That is normally x. If InTx could not retry
+// its callback any more, x is wrapped so that each insert is checked at once. An insert that is buffered unchecked
+// needs a retry if its cached rows are outdated.
 func (run *bodyRun) offer(x *transaction) driver.Tx {
 	if run.rerun.IsPossible() {
 		return x
@@ -252,11 +264,11 @@ func (run *bodyRun) offer(x *transaction) driver.Tx {
 	return finalRequest{x}
 }
 
-// A finalRequest is a transaction that allows no deferred inserts, which skip their reads and are checked only later.
-// It is used when InTx could not run its callback again after such a check has failed.
+// A finalRequest is a transaction that checks each insert against the database at once, instead of trusting cached rows
+// until the insert is sent. InTx uses it when it could not retry its callback after a late check has failed.
 type finalRequest struct{ *transaction }
 
-// CanDefer implements [deferred.Tx].
+// CanDefer returns false, so that no insert is buffered without its reads. It implements [deferred.Tx].
 func (finalRequest) CanDefer() bool { return false }
 
 // lock gives one library call exclusive use of the connection. It takes database/sql's lock on the connection, if there
@@ -308,9 +320,9 @@ func (t *Tx) abort(ctx context.Context, err error, started time.Time) error {
 	return t.broken
 }
 
-// explain translates the result of a round trip in InTx. A timeout on a row lock that was requested out of sort order
-// becomes errOutOfOrder. A success becomes [errMessageLocked] if another transaction holds an advisory lock that this
-// one needs. With a nil receiver, explain returns err unchanged.
+// explain turns two outcomes of an InTx round trip into errors that ask for a retry. It returns errOutOfOrder if err is
+// a timeout on a row lock that was requested out of sort order. It returns [errMessageLocked] if err is nil but another
+// transaction holds a needed advisory lock. Otherwise, or with a nil receiver, it returns err.
 func (run *bodyRun) explain(err error) error {
 	if run == nil {
 		return err
@@ -324,8 +336,8 @@ func (run *bodyRun) explain(err error) error {
 	return err
 }
 
-// txError turns the error of a statement in a user's transaction into the store's error. If ctx has ended, the result
-// is a [*store.NotTakenError], unless the transaction has ended too.
+// txError converts a statement's error in a user's transaction into one of package store's errors. If ctx is done and
+// the transaction is still open, that is a [*store.NotTakenError], which says that the call had no effect.
 func txError(ctx context.Context, err error, started time.Time) error {
 	if err != nil && ctx.Err() != nil && !errors.Is(err, sql.ErrTxDone) && !errors.Is(err, pgx.ErrTxClosed) {
 		return &store.NotTakenError{Err: countersign.ContextError(ctx)}
@@ -338,9 +350,11 @@ func txError(ctx context.Context, err error, started time.Time) error {
 type snapshot struct {
 	sessionState
 	began   time.Time              // when InTx began this attempt; zero if the caller began the transaction
-	askedAt time.Time              // when the query for sessionState was last sent, or slightly earlier
+	askedAt time.Time              // when the server's id and standbys were last queried, or slightly earlier
 	changes map[*driver.Table]bool // the tables that the library has written; true if it has deleted rows
-	shown   map[*driver.Table]bool // the tables from which the user has been given results
+	// shown is the set of tables that read-only library calls have read for the user. Later reads of them must stay on
+	// this connection, to see the same snapshot.
+	shown map[*driver.Table]bool
 }
 
 // markChanged records that the library has written to a table in a user's transaction, and whether it has deleted rows.
@@ -355,8 +369,9 @@ func (s *snapshot) markChanged(table *driver.Table, deletes bool) {
 	s.changes[table] = s.changes[table] || deletes
 }
 
-// markShown records that the user has been given results from the tables of reads, as this transaction sees them. A
-// read with no keys to look up counts too, because the engine sends one when it has answered from its cache.
+// markShown records that the user has seen data from the tables of reads. Later reads of those tables must then use the
+// same transaction, to stay consistent. A read without keys counts too: the engine sends one when it has answered from
+// its cache.
 func (s *snapshot) markShown(reads []*driver.Read) {
 	if s.shown == nil {
 		s.shown = map[*driver.Table]bool{}
@@ -378,9 +393,11 @@ func (t *transaction) CanDefer() bool {
 	return t.canSkipRead() && !t.body.isRepeated && t.snapshot.server != 0 && !t.snapshot.hasSnapshot
 }
 
-// CanTry implements [deferred.Comparer]. It reports whether a conditional insert may be sent at once, without reading
-// first, which needs READ COMMITTED. The first library call in InTx does not know the isolation level yet, so it
-// assumes that of the store's last InTx. That is safe, because the first call's snapshot is fresh at any level.
+// CanTry reports whether the engine may skip an insert's reads and send a conditional INSERT at once. That needs READ
+// COMMITTED. It implements [deferred.Comparer].
+//
+// The first library call in InTx does not know the isolation level yet, and assumes that of the store's last InTx. A
+// wrong guess is harmless, because the first call's snapshot is fresh at any level.
 func (t *transaction) CanTry() bool {
 	if !t.canSkipRead() {
 		return false
@@ -391,27 +408,30 @@ func (t *transaction) CanTry() bool {
 	return !t.snapshot.hasSnapshot
 }
 
-// canSkipRead reports whether a library call in InTx may insert without reading first. It may not with [Options.Clock],
-// which can stand still and so can't supply unique numbers for new rows. Nor may it where a read would fail, because
-// the call's result must not depend on what the process has cached.
+// canSkipRead reports whether a library call in InTx may insert rows without reading first. It is false if
+// [Options.Clock] is set, because such inserts take unique numbers from the clock, and a test clock can stand still. It
+// is also false if a read would fail now, so that a call fails the same way with or without cached rows.
 func (t *transaction) canSkipRead() bool {
 	buffer, holdsWrites := t.s.(*bufferedSession)
-	_, isOtherDriver := t.s.(*sqlConn) // a driver other than pgx sends the insert at once, but still saves the read
+	_, isOtherDriver := t.s.(*sqlConn) // on drivers other than pgx, the insert isn't buffered but can skip its read
 	if (!holdsWrites && !isOtherDriver) || t.snapshot == nil || t.store.options.Clock != nil {
 		return false
 	}
 	return isOtherDriver || !t.hasOpenRows() && buffer.conn.PgConn().TxStatus() != 'E'
 }
 
-// HasChanged implements [deferred.Tx].
+// HasChanged reports whether a library call has written to the table in the user's transaction. It implements
+// [deferred.Tx].
 func (t *transaction) HasChanged(table *driver.Table) bool {
 	_, hasChanged := t.snapshot.changes[table]
 	return hasChanged
 }
 
-// Defer implements [deferred.Tx]. It queues an insert whose statement also checks that the cached rows it relies on are
-// unchanged. Defer does not mark the table as changed, because the statement may insert nothing, and the commit must
-// then still wait for a standby.
+// Defer queues an insert that was prepared from cached rows. Its statement fails if those rows have changed in the
+// database. It implements [deferred.Tx].
+//
+// Defer does not mark the table as written, because the insert may be a duplicate and write no WAL. The commit must
+// then still add its dummy write, in order to wait for a synchronous standby.
 func (t *transaction) Defer(insert deferred.Insert) {
 	st := t.store.texts.DeferredInsert(insert)
 	if !slices.Contains(t.body.assumed, insert.Assumed) {
@@ -424,17 +444,16 @@ func (t *transaction) Defer(insert deferred.Insert) {
 	t.wrote = true
 }
 
-// awaitVerdict registers a queued insert whose job id may already exist. It returns the callback for the result row in
-// which the server says whether the job was a duplicate. If that row never comes, [bodyRun.endVerdicts] reports the job
-// as no duplicate.
+// awaitVerdict arranges for d.Done to learn whether a buffered job insert was a duplicate. It returns the callback for
+// that insert's result row. If the row never arrives, [bodyRun.endVerdicts] calls d.Done with false.
 func (run *bodyRun) awaitVerdict(d *deferred.Duplicate) func(row []any) {
 	i := len(run.verdicts)
 	run.verdicts = append(run.verdicts, d)
 	return func(row []any) { run.endVerdict(i, row[0] == int64(0)) }
 }
 
-// endVerdict reports whether the job of the i-th insert in run.verdicts was a duplicate, by calling that entry's Done
-// function. Later calls for the same insert do nothing.
+// endVerdict tells the engine whether a buffered job insert was a duplicate (wasThere). i is the insert's index in
+// run.verdicts. Only the first call for each insert has an effect.
 func (run *bodyRun) endVerdict(i int, wasThere bool) {
 	d := run.verdicts[i]
 	run.verdicts[i] = nil
@@ -443,16 +462,19 @@ func (run *bodyRun) endVerdict(i int, wasThere bool) {
 	}
 }
 
-// endVerdicts reports "no duplicate" for each queued job insert that the server has not answered. Call it when InTx's
-// attempt ends.
+// endVerdicts tells the engine "not a duplicate" for each buffered job insert whose result never arrived, so that each
+// insert's Done callback runs once. Call it when InTx's attempt ends.
 func (run *bodyRun) endVerdicts() {
 	for i := range run.verdicts {
 		run.endVerdict(i, false)
 	}
 }
 
-// Try implements [deferred.Comparer]. It sends a conditional insert at once, and reports whether the rows were
-// inserted. It marks their tables as changed only if the insert takes the place of a locking read (insert.Lock).
+// Try sends a conditional INSERT at once, and reports whether it has inserted. It inserts nothing if the key exists, or
+// if a cached row that it relies on has changed. It implements [deferred.Comparer].
+//
+// If insert.Lock is set, the INSERT replaces a locking read. Only then does Try record the row as locked, and the
+// tables as written.
 func (t *transaction) Try(ctx context.Context, insert deferred.Insert) (isInserted bool, err error) {
 	st := t.store.texts.TriedInsert(insert)
 	st.OnRow = func([]any) { t.wrote, isInserted = true, true }
@@ -475,9 +497,9 @@ func (t *transaction) Try(ctx context.Context, insert deferred.Insert) (isInsert
 	return isInserted, nil
 }
 
-// checkDeferred sends the buffered optimistic inserts before a rollback, to check that the cached rows they rely on are
-// unchanged. InTx's callback has acted on those rows, so its error or refusal counts only if they were current. If not,
-// checkDeferred fails the attempt, and InTx repeats it. The caller holds t.mu, or the callback has returned.
+// checkDeferred finds out, before a rollback, whether InTx's callback has acted on outdated cached rows. It sends the
+// buffered inserts, which fail if their cached rows have changed. In that case it fails the attempt, so that InTx
+// retries instead of returning the callback's error. The caller holds t.mu, or the callback has returned.
 func (t *Tx) checkDeferred(ctx context.Context) {
 	buffer, ok := t.s.(*bufferedSession)
 	if !ok || t.body.isRepeated || t.broken != nil || ctx.Err() != nil || !slices.ContainsFunc(buffer.pending, pgsql.IsDeferredInsert) {

@@ -32,7 +32,7 @@ const probeAgainAfter = 10 * time.Minute
 type Subscription struct {
 	Channel     string
 	OnNotify    func(payload string) // is called for each notification, and must not block
-	IsListening atomic.Bool          // the listener's connection listens on Channel; changed under Listener.mu
+	IsListening atomic.Bool          // true while LISTEN is active for Channel; changed under Listener.mu
 }
 
 // A Listener receives the Postgres notifications of other processes for all stores of a pool. While it has
@@ -44,9 +44,11 @@ type Listener struct {
 	lifecycle sync.Mutex // held by Add and Remove, so that one listening goroutine ends before the next begins
 	stop      func()     // ends the listening goroutine and waits for it; nil without subscriptions
 
-	mu        sync.Mutex
-	channels  map[string][]*Subscription // subscriptions by channel name; no slice is empty, or changed in place
-	interrupt context.CancelFunc         // wakes the listening goroutine after the channels map has changed
+	mu sync.Mutex
+	// channels has the subscriptions by channel name. Its slices are never empty. They are replaced and never modified,
+	// so they can be read after mu is released.
+	channels  map[string][]*Subscription
+	interrupt context.CancelFunc // wakes the listening goroutine after the channels map has changed
 
 	disconnect atomic.Pointer[context.CancelFunc] // ends the current connection
 }
@@ -169,8 +171,8 @@ func (l *Listener) watchChannels(ctx context.Context) (map[string][]*Subscriptio
 	return maps.Clone(l.channels), unchanged
 }
 
-// changeChannels makes the connection listen on the wanted channels, in one round trip. The text
-// always begins with LISTEN, by which operators find the connection in pg_stat_activity.
+// changeChannels sends LISTEN and UNLISTEN in one round trip, to switch conn from the channels in listened to those in
+// wanted. The SQL always begins with LISTEN, so that operators can find the connection in pg_stat_activity.
 func changeChannels(ctx context.Context, conn *pgx.Conn, listened, wanted map[string][]*Subscription) error {
 	var statements []string
 	for name := range wanted {
@@ -258,8 +260,9 @@ func connectOutsidePool(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, err
 		}
 	}
 	config.ConnConfig.OnNotification = nil // the user's hook would consume the library's notifications
-	// The wait for notifications is interrupted whenever a subscription is added or removed. Do that with a socket
-	// deadline, because the user's context watcher might send the server a cancel request each time.
+	// Make a cancelled context interrupt this connection through a socket deadline. That happens whenever a
+	// subscription is added or removed, and the user's own pgx handler might send the server a cancel request each
+	// time.
 	config.ConnConfig.BuildContextWatcherHandler = func(conn *pgconn.PgConn) ctxwatch.Handler {
 		return &pgconn.DeadlineContextWatcherHandler{Conn: conn.Conn()}
 	}

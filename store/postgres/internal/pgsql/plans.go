@@ -30,8 +30,8 @@ import (
 // The third rule can't be met for every conceivable query, such as one for an exact time and key in an index by time.
 // TestPlansDoNotDependOnStatistics checks all queries that the engine declares.
 
-// comparedAsEqual returns how many leading columns of the query's index are compared with "=". The query is sorted by
-// the remaining columns of that index, which keeps the planner from choosing another index.
+// comparedAsEqual returns how many leading columns of q's index the SQL compares with "=". The remaining columns form
+// the ORDER BY list. At least one must remain, because that sort order is what makes the planner choose this index.
 func comparedAsEqual(q *driver.Query) int {
 	if q.Equal == len(q.Order()) || q.Equal > 0 && hasRival(q, q.Equal) {
 		return q.Equal - 1
@@ -39,8 +39,9 @@ func comparedAsEqual(q *driver.Query) int {
 	return q.Equal
 }
 
-// hasRival reports whether another index of the table could give the query's order once the first n columns of the
-// query's index are fixed: apart from the fixed columns, both indexes begin with the same column.
+// hasRival reports whether the planner could pick another index than q's, if the first n index columns are compared
+// with "=". The planner ignores those columns when it sorts. So another index competes if its first remaining column is
+// the same as in q's index.
 func hasRival(q *driver.Query, n int) bool {
 	fixed, next := q.Order()[:n], q.Order()[n]
 	return slices.ContainsFunc(otherIndexes(q), func(columns []int) bool {
@@ -133,10 +134,13 @@ type Planning uint8
 // These are the sets of query planner settings that a statement can need, from none to all.
 const (
 	AnyPlan Planning = iota // the statement looks no rows up, and needs no settings
-	// NoSortsIfKept turns enable_sort off for a statement that could use no other index. Without the setting, only a
-	// cached plan that is kept while its table grows goes wrong.
+	// NoSortsIfKept means that a statement needs enable_sort = off only if the server caches its plan. The statement
+	// has just one usable index. But a plan that was made for a small table could skip the index, and stay cached as
+	// the table grows.
 	NoSortsIfKept
-	noSorts // enable_sort is off, for a LIMIT 1 query that could also use another index
+	// noSorts means that a statement always needs enable_sort = off. It is for a LIMIT 1 query that could otherwise use
+	// the wrong index.
+	noSorts
 	AllSettings
 )
 
@@ -149,12 +153,12 @@ var PlannerSettings = [...]settingCalls{
 	noSorts:       callsFor(sortsOff),
 	AllSettings: callsFor(
 		sortsOff,
-		// An incremental sort would let the planner use an index that has only the first columns of the order.
+		// With incremental sorts, the planner could pick a wrong index that matches only the start of the ORDER BY.
 		setting{"enable_incremental_sort", "off"},
 		setting{"enable_seqscan", "off"}, // a DELETE has no ORDER BY to rule out a sequential scan
-		// The planner assumes that LIMIT $1 returns a tenth of all rows. Such a plan looks so expensive that the server
-		// would plan each call anew, JIT-compile the plan, or start parallel workers for it. The sort that merges the
-		// rows of several look-ups looks as expensive, since enable_sort is off.
+		// The next three settings prevent replanning on each call, JIT compilation and parallel workers. The server
+		// would use those because it overestimates the cost: it assumes that LIMIT $1 returns a tenth of all rows, and
+		// it adds a penalty for any sort that remains while enable_sort is off.
 		setting{"plan_cache_mode", "force_generic_plan"},
 		setting{"jit", "off"},
 		setting{"max_parallel_workers_per_gather", "0"},
@@ -190,20 +194,20 @@ func callsFor(settings ...setting) settingCalls {
 	}
 }
 
-// A Carrier is a SELECT without a table that is sent anyway, such as the query for the server's standbys. It can apply
-// or restore the query planner's settings in extra columns, which saves a separate statement for that.
+// A Carrier is a SELECT that can also change the query planner's settings, in extra columns. That saves a separate
+// statement for the settings. The SELECT reads no table and is sent anyway, like the query for the server's standbys.
 type Carrier struct {
 	Text string
-	// Setting is Text with extra columns that save and then apply the planner's settings, and restoring is Text with
-	// columns that restore the saved values. Both are indexed by [Planning].
+	// Setting and restoring are variants of Text with extra columns, one for each [Planning]. Setting saves the current
+	// planner settings and applies the library's. restoring brings the saved settings back.
 	Setting, restoring [len(PlannerSettings)]string
 	// SettingToEnd is Text with extra columns that apply the planner's settings until the transaction ends, without
 	// saving the previous values.
 	SettingToEnd [len(PlannerSettings)]string
 }
 
-// NewCarrier returns the SELECT in text together with its variants, which also apply or restore each set of planner
-// settings in extra columns.
+// NewCarrier builds the variants of a SELECT statement that also apply or restore the query planner's settings, in
+// extra columns. text is the SQL of the plain SELECT.
 func NewCarrier(text string) *Carrier {
 	c := &Carrier{Text: text}
 	c.Setting[AnyPlan], c.SettingToEnd[AnyPlan], c.restoring[AnyPlan] = text, text, text
@@ -215,8 +219,8 @@ func NewCarrier(text string) *Carrier {
 	return c
 }
 
-// restoringPart returns a last UNION ALL branch for a read, which returns no rows and restores the planner's settings.
-// That is safe, because the statement has been planned by the time the branch runs.
+// restoringPart returns SQL to append to a SELECT so that it also restores the user's planner settings. The SQL is a
+// UNION ALL branch that returns no rows. It can't affect the SELECT's own plan, which is made before the branch runs.
 func restoringPart(types []driver.Type, p Planning) string {
 	nulls := make([]string, len(types))
 	for i, t := range types {
@@ -240,23 +244,24 @@ func PlanningOfAll(statements []*Statement) (p Planning) {
 	return p
 }
 
-// HasChangedSettings reports whether the server has run the statement, among statements, with which [WithSettings]
-// saves the user's planner settings and applies those of p.
+// HasChangedSettings reports whether the server has switched to the planner settings p while running statements, which
+// come from [WithSettings]. After a failure, this tells the caller whether to restore the user's settings.
 func HasChangedSettings(statements []*Statement, p Planning) bool {
 	return p != AnyPlan && slices.ContainsFunc(statements, func(s *Statement) bool {
 		return s.Done && strings.HasSuffix(s.Text, PlannerSettings[p].saveAndSet)
 	})
 }
 
-// WithSettings returns the statements of a round trip in a user's transaction, extended so that the planner's settings
-// of p are applied before the first statement that looks rows up, and restored after the last. It adds statements for
-// that, or changes the texts of existing ones that can do it on the side.
+// WithSettings returns statements with SQL added that temporarily switches the query planner to the settings p. The
+// switch comes before the first statement that searches a table. The user's settings are restored after the last such
+// statement. To save statements, WithSettings appends that SQL to the given statements where it can, and so modifies
+// them.
 func WithSettings(statements []*Statement, p Planning) []*Statement {
 	first := slices.IndexFunc(statements, looksUp)
 	if first < 0 {
 		return statements
 	}
-	// Restore the settings before a savepoint, so that a rollback to it brings the user's values back.
+	// Never set a savepoint while the library's planner settings apply: a rollback to it would bring them back.
 	if i := slices.IndexFunc(statements, setsSavepoint); i >= 0 {
 		return slices.Concat(WithSettings(statements[:i], p), statements[i:i+1], WithSettings(statements[i+1:], p))
 	}

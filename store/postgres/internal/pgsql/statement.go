@@ -34,8 +34,11 @@ type Statement struct {
 	isWrite    bool     // the statement does nothing but write rows of the library's tables
 	isDeferred bool     // the statement is an optimistic insert from [Texts.DeferredInsert]
 	Planning   Planning // the query planner settings that make the statement use the intended indexes
-	restoring  string   // a form of Text that also restores the user's planner settings, or ""
-	Carrier    *Carrier // forms of Text that also set or restore planner settings for other statements, or nil
+	// restoring is an alternative to Text that also restores the user's planner settings, or "" if there is none.
+	restoring string
+	// Carrier is set if the statement is a SELECT that can also change planner settings, in extra columns. It has the
+	// SQL texts that do so.
+	Carrier *Carrier
 
 	OnRow func(row []any) // is called for each result row; may be nil
 
@@ -99,8 +102,8 @@ func (t *Texts) Find(reads ...*driver.Read) *Statement {
 	}}
 }
 
-// boundsOf returns the upper bounds of a read's index scans, from r.Until or r.Below, as one row for each key in
-// r.LookUps.
+// boundsOf returns the values at which r's index scans stop, one for each search key in r.LookUps. They come from
+// r.Until for an integer column, or from r.Below for a text column.
 func boundsOf(r *driver.Read) driver.Rows {
 	bounds := driver.Rows{Width: 1}
 	for _, until := range r.Until {
@@ -112,9 +115,9 @@ func boundsOf(r *driver.Read) driver.Rows {
 	return bounds
 }
 
-// IsBounded reports whether the statement for r ends each index scan at an upper bound, from r.Until or r.Below. A read
-// that waits for locks ignores its bounds, because its keys (r.LookUps) get sorted and would no longer line up with the
-// bounds.
+// IsBounded reports whether the SQL for r stops its index scans at the optional upper bounds in r.Until or r.Below. It
+// is false for a read that waits for row locks. Such a read sorts its search keys, which would then be paired with the
+// wrong bounds.
 func IsBounded(r *driver.Read) bool {
 	return (r.Until != nil || r.Below != nil && !slices.Contains(r.Below, "")) && (!r.Lock || r.Skip)
 }
@@ -182,9 +185,9 @@ func (t *Texts) TriedInsert(insert deferred.Insert) *Statement {
 	}
 }
 
-// appendChecks adds the reads to an insert's statement as conditions, of the kind that as names. For each read, it
-// appends the description of its SQL to shapes, and to args the row that the read must find and then the key to look
-// up.
+// appendChecks adds preconditions to an INSERT statement that is being built, one for each read. It appends each read's
+// SQL description to shapes, and its expected row and search key to args. as says whether the reads check that a cached
+// row is unchanged, or look for a duplicate.
 func appendChecks(shapes []shape, args []any, as role, reads ...*driver.Read) ([]shape, []any) {
 	for _, r := range reads {
 		shapes = append(shapes, shape{of: r.Query, scalars: oneRow, top: true, role: as})
@@ -211,9 +214,9 @@ var setContendedWait = setting{"lock_timeout", strconv.FormatInt(ContendedWait.M
 var EnterQueues = "SELECT pg_catalog.set_config('lock_timeout', $1::text, true), " +
 	"(SELECT pg_catalog.count(pg_catalog.pg_advisory_xact_lock(n)) FROM pg_catalog.unnest($2::bigint[]) n), " + setContendedWait
 
-// LockUnchanged returns the statement that validates an optimistic transaction: it waits for the advisory locks of c,
-// and locks the rows in c.Rows. The statement fails if a row has changed, or if its counter column is outside the range
-// that c.Rows gives. queues are the lock timeout and the advisory lock keys, as for [EnterQueues].
+// LockUnchanged returns a statement that locks the rows c.Rows, and fails if they differ from the caller's copies. One
+// column is a counter, which only has to be within the range that c.Rows gives. The statement first waits for advisory
+// locks: queues has the timeout and the lock keys, as for [EnterQueues].
 func (t *Texts) LockUnchanged(c contended.Condition, queues []any) *Statement {
 	table, counter := c.Counter.Table, c.Counter.Set[0]
 	given := append(table.All(), counter, counter)
@@ -230,8 +233,9 @@ func (t *Texts) LockUnchanged(c contended.Condition, queues []any) *Statement {
 	return &Statement{Text: made.sql, Args: append(appendArgs(queues, table, given, c.Rows, rows), int64(c.Rows.Len()))}
 }
 
-// IncrementIfAbsent returns the statement that fails if the read c.Absent finds a row, and otherwise adds c.Increments
-// to the counter column of their rows. Send it after the statement of [Texts.LockUnchanged], which locks those rows.
+// IncrementIfAbsent returns a statement that adds c.Increments to counters in the database, provided that the query
+// c.Absent finds no row. Otherwise the statement fails. Send it after [Texts.LockUnchanged] has locked the counters'
+// rows.
 func (t *Texts) IncrementIfAbsent(c contended.Condition) *Statement {
 	shapes := []shape{shapeOf(c.Absent.Query, c.Absent.LookUps)}
 	args := appendArgs(nil, c.Absent.Table, c.Absent.Order(), c.Absent.LookUps, shapes[0])
@@ -263,9 +267,9 @@ func (t *Texts) Guess(same []driver.Same, writes []driver.Write) *Statement {
 	return &Statement{Text: made.sql, Args: args, Types: made.types, Planning: made.planning}
 }
 
-// same returns the description of the check that the rows of s are unchanged: their table, whether to lock them, and
-// how many columns to compare. Equal descriptions get the same pointer, because the cache of SQL texts uses it as a
-// key.
+// same returns the cache key for the SQL that checks that the rows of s are unchanged. The key names the table, whether
+// to lock the rows, and how many columns to compare. Equal keys get the same pointer, because the cache compares
+// pointers.
 func (t *Texts) same(s driver.Same) *sameTable {
 	table := sameTable{s.Table, s.Lock, cmp.Or(s.Compared, len(s.Table.Columns))}
 	kept, _ := t.made.LoadOrStore(table, &table)
@@ -293,17 +297,23 @@ const MaxShapes = 16
 // A shape has everything about one read or write that its SQL text depends on, and none of its values. Shapes are the
 // keys of the cache of SQL texts.
 type shape struct {
-	of      any       // what is read or written: a *driver.Query, *driver.Change or *driver.Table
-	scalars columnSet // the columns whose parameter is one value for all rows; the others are arrays
-	top     bool      // the query ends with LIMIT 1
-	bounded bool      // each index scan has an upper bound as one more parameter, from the read's Until or Below
-	role    role      // what this read or write does in a conditional insert's statement; 0 in other statements
+	of any // what is read or written: a *driver.Query, *driver.Change or *driver.Table
+	// scalars are the columns that are sent as one parameter value for all rows. Each other column is sent as an array,
+	// with an element for each row.
+	scalars columnSet
+	top     bool // the query ends with LIMIT 1
+	// bounded says that the query takes an extra parameter: the upper bound at which each index scan stops.
+	bounded bool
+	// role says whether this part of a conditional INSERT checks a cached row, looks for a duplicate, or inserts. It is
+	// 0 in other statements.
+	role role
 
-	increments bool // the update adds its value to the first column that it sets, instead of replacing the stored one
+	increments bool // the UPDATE sets its first column to "column + value" instead of "value"
 }
 
-// shapeOf returns the description from which the SQL text for a query, a change or a table is built, for the parameter
-// rows r. It decides which columns are sent as arrays, and which as single values.
+// shapeOf returns the key under which the SQL text of one read or write is cached. of is the operation, such as a
+// *driver.Query, and r has its parameter rows. The key records which columns are sent as arrays, and which as single
+// values.
 func shapeOf(of any, r driver.Rows) shape {
 	s := shape{of: of}
 	c, isChange := of.(*driver.Change)
@@ -323,12 +333,13 @@ func shapeOf(of any, r driver.Rows) shape {
 	return s
 }
 
-// manyRows is the number of rows from which an update sends a column as a single value if all rows agree on it. Smaller
-// updates don't, because each set of such columns needs a prepared statement of its own.
+// manyRows is the batch size from which an UPDATE sends a column as one value, not an array, if all rows have the same
+// value in it. Smaller batches always send arrays, because each combination of such columns needs its own prepared
+// statement.
 const manyRows = 64
 
-// lookUpColumns returns the index columns for which the query of s takes search values. If the scan has an upper bound,
-// the bounded column is repeated at the end.
+// lookUpColumns returns the table column that each search parameter of s's query is compared with. If the query also
+// takes an upper bound, the column of that bound comes last, and so appears twice.
 func (s shape) lookUpColumns() []driver.Column {
 	q := s.of.(*driver.Query)
 	columns := columnsOf(q.Table, q.Order()[:q.Equal+q.After])
@@ -341,8 +352,8 @@ func (s shape) lookUpColumns() []driver.Column {
 // A columnSet is a set of column positions, with one bit for each.
 type columnSet uint64
 
-// oneRow is the set of all columns. As shape.scalars, it says that a read or write has a single row of parameters,
-// which is sent without arrays. An array would cost the server a function scan in each statement.
+// oneRow is the value of shape.scalars for a read or write with only one row of parameters. Each column is then sent as
+// a single value, because an array would cost the server a function scan.
 const oneRow = ^columnSet(0)
 
 func (s columnSet) has(column int) bool { return s&(1<<column) != 0 }
@@ -352,8 +363,8 @@ func (s columnSet) has(column int) bool { return s&(1<<column) != 0 }
 type role uint8
 
 const (
-	expected    role = iota + 1 // a query that must find a cached row unchanged
-	unless                      // a query for a duplicate, which cancels the insert; follows the cached rows' checks
+	expected    role = iota + 1 // a query that checks that a row still equals this process's cached copy
+	unless                      // a query that skips the insert if the row exists; comes after all expected queries
 	conditional                 // an insert that runs only if cached rows are unchanged and no duplicate is found
 )
 
