@@ -29,7 +29,7 @@ import (
 //  3. That row may have been out of date. So after the commit, one read checks the kinds of many such jobs again
 //     ([intake.Check]), and only then do the jobs' handlers start.
 
-// intakes lists the workers of one store value to which a job can be leased as it is enqueued, without a claim. It is
+// intakes lists the workers of one [Claimer] to which a job can be leased as it is enqueued, without a claim. It is
 // safe for concurrent use.
 type intakes struct {
 	// mu serialises changes of the list of workers in the field all. Readers take no lock.
@@ -171,7 +171,8 @@ func (s Slot) Fits(queue countersign.Scope, row schema.QueueTriggerRow) bool {
 	return s.intake.takes(queue, row)
 }
 
-// A LeasedJob is a job that was inserted with a worker's lease, and must pass [intake.Check] before it starts.
+// A LeasedJob is a job that was leased to a worker as it was enqueued, without a claim. Its handler starts only after
+// [intake.Check] has confirmed the lease, and that no limit or pause holds the job back.
 type LeasedJob = jobhost.LeasedJob[occurrence.Claimed]
 
 func kindOfLeased(j *LeasedJob) schema.QueueTriggerKey {
@@ -190,11 +191,12 @@ var errCheckPanicked = errors.New("engine: the check of leased jobs has panicked
 // Check decides for each job that was leased as it was enqueued whether its handler may start. It implements
 // [jobhost.IntakeStore].
 //
-// Call it after the jobs have committed. If Check does not see a limit or a pause, that limit or pause was stored
-// later, and treats these leases like those of any earlier claim.
+// Call it after the jobs have committed. A limit or pause that is stored after Check's read does not stop these jobs,
+// just as it does not stop jobs that were claimed earlier.
 func (in *intake) Check(ctx context.Context, jobs []*LeasedJob) (verdicts []jobhost.Verdict, err error) {
-	defer in.claimer.panics.Catch() // a panic here is raised by the next claim
-	err = errCheckPanicked          //nolint:wastedassign // it is the result after a panic
+	// Check runs in the background, so catch a panic here. The next call of Claim raises it.
+	defer in.claimer.panics.Catch()
+	err = errCheckPanicked //nolint:wastedassign // it is the result after a panic
 	verdicts, err = in.check(ctx, jobs)
 	return verdicts, err
 }
@@ -291,9 +293,10 @@ func hasFirstLease(j *LeasedJob, row *schema.OccurrenceRow) bool {
 // A kindState is what [intake.Check] has read about one job kind: whether the kind is still free of limits, and which
 // of its jobs wait for a claim.
 type kindState struct {
-	queue   countersign.Scope
-	isOpen  bool
-	waiting []schema.OccurrenceRow // the first ready and the first delayed job, if they are due
+	queue  countersign.Scope
+	isOpen bool
+	// waiting has the kind's first ready job and its first delayed job. A job that is not due is left out.
+	waiting []schema.OccurrenceRow
 }
 
 // isAhead reports whether a claim could take one of the kind's waiting jobs before job.

@@ -24,9 +24,9 @@ func Change(ctx context.Context, db driver.Driver, op string, body func(ctx cont
 	return txn.RunContended(ctx, db, body, func(err error) error { return &occurrence.UnknownOutcomeError{Op: op, Err: err} })
 }
 
-// AfterCommit wraps err in an [occurrence.UnknownOutcomeError], for a request that has failed after one of its
-// transactions has committed. No other error tells the caller that something may have been written. In a user's
-// transaction nothing has committed yet, so err stays as it is.
+// AfterCommit wraps err in an [occurrence.UnknownOutcomeError], to tell the caller that something may have been
+// written. Use it if a request fails after one of its transactions has committed. Inside a user's transaction nothing
+// has committed yet, so AfterCommit returns err unchanged.
 func AfterCommit(h *txn.Handle, op string, err error) error {
 	if h.Joined || errors.Is(err, countersign.ErrUnknownOutcome) {
 		return err
@@ -59,9 +59,11 @@ func QueueKey(keyMaker txn.KeyMaker, queue *table.Read[schema.QueueRow], scope c
 	return key, created
 }
 
-// ReplacementRoom is how many job numbers stay free before a job with a unique key. A job's number is a timestamp that
-// orders its queue. Jobs that replace this job take the free numbers, from the highest downwards, and so keep its
-// position in the queue. The gap puts the number 8 µs ahead of the clock, which is less than it takes to store the job.
+// ReplacementRoom is how many job numbers are left unused before a job with a unique key. Job numbers are timestamps
+// that order a queue. A job that replaces this job takes the highest unused number, and so keeps the same place in the
+// queue.
+//
+// The gap puts the job's number 8 µs ahead of the clock, which is less than it takes to store the job.
 const ReplacementRoom = 1 << 13
 
 // AssignNumber gives a new job its number, the key that orders the jobs of a queue. The number is based on now and
@@ -77,9 +79,9 @@ func AssignNumber(added *queuerules.Item, queue int64, last uint64, now time.Tim
 	return schema.NewIDRow(queue, added)
 }
 
-// EndWait makes a waiting job due because the event that it waits for has happened, like [queuerules.DecideWake]. If
-// the job was already due, but only to check for that event, the decision still writes the job, to clear the stored
-// reason of its wait.
+// EndWait returns the decision that makes a waiting job due, because the event that it waits for has happened. Unlike
+// [queuerules.DecideWake], it also clears the stored reason of a wait in which the job periodically checks for the
+// event. It does so even if the job is already due for such a check.
 func EndWait(i queuerules.Item, now time.Time) (queuerules.Decision, error) {
 	d, err := queuerules.DecideWake(i, now)
 	if err == nil && jobwait.Wait(d.Item.WaitReason).OutlastsDueTime() {

@@ -16,14 +16,13 @@ import (
 // operators can change too. A claim applies a definition only if it differs from the stored one, and then changes only
 // the settings that the code has changed. For the settings in a tenant's own queue, see [TenantSettings].
 
-// CountAgain is stored as the upper bound of leases in a job kind's row, to make the next claim count the actual
-// leases. The value is more leases than a kind can have. It also shows that no job was claimed since the kind was
-// configured.
+// CountAgain is a special value for the lease count in a job kind's row, which makes the next claim recount the kind's
+// leases. It is higher than any real count. It also shows that no job was claimed since the kind was configured.
 const CountAgain = math.MaxInt32 / 2
 
-// RateLimitRemoved is stored in the column "defined" of a job kind's row if ConfigureTrigger has removed the kind's
-// rate limit before any worker has stored its definition (the options in its code). The other columns can't tell a
-// removed limit from one that was never set. The value does not count as a definition.
+// RateLimitRemoved marks a job kind whose rate limit was removed at run time, before any worker had stored the options
+// from its code. Without the marker, a removed limit would look like one that was never set. ConfigureTrigger stores it
+// in the column "defined", where it does not count as stored options.
 const RateLimitRemoved = `{"NoRateLimit":true}`
 
 // HasDefinition reports whether a definition (the options that a program's code gives a job kind) was ever applied to
@@ -45,17 +44,18 @@ func HasApplied(row schema.QueueTriggerRow, definition string) bool {
 	return row.ProgramDefined() == definition && !WasRedefinedByOlder(row)
 }
 
-// WithDefinition returns a job kind's row with d, the options from a program's code, applied. Limits that an operator
-// has overridden stay, because during a rolling deployment the old and the new options are applied alternately.
+// WithDefinition applies d, the options from a program's code, to a job kind's row, and returns the new row. It keeps
+// the limits that an operator has overridden. Otherwise a rolling deployment would undo them, because old and new
+// workers keep applying their options in turn.
 func WithDefinition(stored schema.QueueTriggerRow, queue countersign.Scope, d occurrence.Definition, now time.Time) schema.QueueTriggerRow {
 	row := withDefinition(stored, d, IsTenant(queue))
 	row.RateAt = row.Bucket().Fit(now)
 	return row
 }
 
-// WithoutFormerDefault removes the concurrency limit that older storage formats set by default
-// ([schema.FormerDefaultConcurrency]) from a job kind's row, if the program's code never asked for that limit. The next
-// claim by the same code would do the same. It returns any other row unchanged.
+// WithoutFormerDefault returns a job kind's row without the concurrency limit that older storage formats set by default
+// ([schema.FormerDefaultConcurrency]). The next claim would remove that limit too. If the program's code has asked for
+// a limit, or the row has no stored options, the row is returned unchanged.
 func WithoutFormerDefault(row schema.QueueTriggerRow) schema.QueueTriggerRow {
 	var stored struct{ LiveLeases *int }
 	if !HasDefinition(row) || json.Unmarshal([]byte(row.Defined), &stored) != nil || stored.LiveLeases != nil {
@@ -75,10 +75,13 @@ func withDefinition(stored schema.QueueTriggerRow, d occurrence.Definition, isTe
 		row = WithTenantSettings(row, TenantSettingsOf(before))
 	case HasDefinition(before):
 		row.Settings = redefined(row.Settings, before.Definition(), d)
-	// The kind was configured at run time before any worker stored the options from its code.
+	// The job kind was configured at run time before any worker stored the options from its code. Keep those settings,
+	// and take only the missing ones from d.
 	case row.Leases == CountAgain:
 		row.Settings = completed(row.Settings, d, before.Defined == RateLimitRemoved)
-	default: // the kind's jobs have run without stored options, so those in d are new in the code
+	default:
+		// The kind's jobs have run without stored options. So treat every option in d as a change in the code, which
+		// replaces the current setting.
 		row.Settings = redefined(row.Settings, occurrence.Definition{}, d)
 	}
 	return row.WithOverrides(stored.Overrides(), stored.Settings)
@@ -98,8 +101,9 @@ func completed(settings occurrence.Settings, d occurrence.Definition, hasNoRateL
 // redefined returns a job kind's settings after the options in the program's code have changed from before to after. It
 // applies only the options that have changed, so other values that were configured at run time stay.
 func redefined(settings occurrence.Settings, before, after occurrence.Definition) occurrence.Settings {
-	// The default attempt limit is stored as 0, which gives jobs with an order key unlimited attempts. Spelling the
-	// default out in the code, or no longer doing so, does not replace a limit that was configured at run time.
+	// Keep an attempt limit that was configured at run time, unless the limit in the code has really changed. A change
+	// between 0 and the explicit default does not count. Without a configured limit, store the code's value as it is,
+	// because 0 gives jobs with an order key unlimited attempts.
 	isChanged := withDefaultAttempts(after).AttemptLimit != withDefaultAttempts(before).AttemptLimit
 	if isChanged || settings.AttemptLimit == before.AttemptLimit {
 		settings.AttemptLimit = after.AttemptLimit
@@ -111,9 +115,11 @@ func redefined(settings occurrence.Settings, before, after occurrence.Definition
 	return settings
 }
 
-// redefinedConcurrency returns a job kind's concurrency limit after the limit in the program's code has changed from
-// before to after. A limit that was configured at run time survives a change between the default (none) and the default
-// of older releases. An upgrade makes that change for unchanged code, and may be rolled back.
+// redefinedConcurrency returns a job kind's new concurrency limit, after the limit in the program's code has changed
+// from before to after. stored is the current limit.
+//
+// A limit that was configured at run time is kept if the code has only changed between two defaults: no limit, and the
+// default of older releases. Upgrading the library, or rolling it back, causes that change by itself.
 func redefinedConcurrency(stored, before, after int) int {
 	isDefault := func(limit int) bool { return limit == 0 || limit == schema.FormerDefaultConcurrency }
 	from, to := cmp.Or(before, occurrence.Unlimited), cmp.Or(after, occurrence.Unlimited)

@@ -24,8 +24,8 @@ type View struct {
 	Triggers []schema.QueueTriggerRow
 }
 
-// SmallScope is the most job kinds, queues or schedules that a poll reads one by one, which takes one round trip. With
-// more, it scans the wake indexes instead, which span all kinds or schedules.
+// SmallScope is the maximum number of job kinds, queues or schedules that a poll checks one by one, in one round trip.
+// If there are more, the poll instead scans an index that covers the jobs of all kinds, or all schedules.
 const SmallScope = 32
 
 // IsLarge reports whether the snapshot has more than [SmallScope] queues or job kinds, too many for a poll to read each
@@ -71,7 +71,8 @@ type ViewCache struct {
 func (c *ViewCache) ReadSmall(ctx context.Context, db driver.Reader, add func(View) []*driver.Read) (View, error) {
 	known := c.Last()
 	if known.IsLarge() && !isEventStore(c.scope) {
-		queue := FindQueues(c.scope) // the queue may have been dropped and created again with another key
+		// Check the queue's primary key, because the queue may have been dropped and created again since it was cached.
+		queue := FindQueues(c.scope)
 		if err := db.Read(ctx, &queue.Read); err != nil {
 			return View{}, err
 		}
@@ -217,8 +218,9 @@ func ViewOf(scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerRo
 	return View{scopes, slices.DeleteFunc(triggers, isOutside)}
 }
 
-// ScopesOf reads the queues with the given primary keys, and returns the scope (event store and namespace) of each that
-// lies within scope. It runs the reads in more in the same round trip, unless keys is empty.
+// ScopesOf reads the queues with the given primary keys, and returns each queue's event store and namespace. It leaves
+// out the queues that scope does not cover. The additional reads in the argument more run in the same round trip. If
+// keys is empty, nothing is read.
 func ScopesOf(ctx context.Context, db driver.Reader, scope countersign.Scope, keys []int64, more ...*driver.Read) (map[int64]countersign.Scope, error) {
 	if len(keys) == 0 {
 		return nil, nil

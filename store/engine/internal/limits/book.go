@@ -26,8 +26,8 @@ type Book struct {
 	eventStore string
 	hints      *Hints // the process's cache of which limits each job kind has; can be nil
 
-	// isBrief makes a read that locks the limits' rows wait only a moment for a lock, and then fail. isEager makes such
-	// a read get its turn even among a stream of writers of the same rows. See [driver.Read].
+	// isBrief and isEager say how a read waits for the locks of the limits' rows. With isBrief, it waits only a moment,
+	// and then fails. With isEager, it must get the lock even if other transactions keep writing the same rows.
 	isBrief, isEager bool
 
 	names  map[string][]string // the names of each job kind's limits, for the kinds that were read
@@ -36,8 +36,8 @@ type Book struct {
 
 	// isLocked reports that the transaction has locked the row of every named limit in b.limits.
 	isLocked bool
-	// voidable has the jobs with expired leases that the transaction has locked. [Book.Write] invalidates such a lease
-	// if another job has taken its place under a limit.
+	// voidable has the jobs whose leases have expired, and whose rows the transaction has locked. If another job takes
+	// the capacity that such a lease held under a limit, [Book.Write] invalidates the lease.
 	voidable map[jobqueue.JobKey]schema.OccurrenceRow
 }
 
@@ -68,9 +68,8 @@ func (b *Book) FindTriggers(triggers []string) *table.Read[schema.LimitedTrigger
 	return read
 }
 
-// ApplyTriggers stores which named limits each job kind has, given the finished query from FindTriggers. It also
-// updates the process's cache of those names ([Hints]), and reports whether that cache had other limits for these
-// kinds.
+// ApplyTriggers stores which named limits each job kind has, from the finished query that FindTriggers has returned. It
+// also updates the process-wide cache of those names. isNews reports that this cache was out of date.
 func (b *Book) ApplyTriggers(read *table.Read[schema.LimitedTriggerRow]) (isNews bool) {
 	for row := range read.Each {
 		b.names[row.Trigger] = row.Limits
@@ -103,9 +102,9 @@ func (b *Book) Lock(ctx context.Context, tx driver.Tx, ifFree bool, keysOf func(
 	return b.findLocks(b.names, ifFree, keysOf).carryOut(ctx, tx)
 }
 
-// FindExpected returns the queries of [Book.Lock] for the named limits that the job kinds had when the process last
-// read them. So the queries can run in the same round trip as the one from FindTriggers, which tells the current
-// limits.
+// FindExpected returns the queries that lock and read the named limits which the job kinds are expected to have. It
+// takes the limits' names from the process's cache. So the queries can run in the same round trip as the query from
+// FindTriggers, which reads the current names.
 func (b *Book) FindExpected(ifFree bool, keysOf func(kind string) []string) Pending {
 	expected := map[string][]string{}
 	for kind := range b.names {
@@ -145,8 +144,8 @@ type Pending struct {
 	found  *table.Read[schema.LimitKeyRow]
 }
 
-// findLimits returns the queries for the named limits that b has not read yet. They also fetch the usage of the given
-// limit keys, and of each limit that is not per key and so has a single counter.
+// findLimits returns the queries that read the given named limits, except those that b has already read. The queries
+// also read the current usage of the given limit keys, and of each limit that has no keys.
 func (b *Book) findLimits(q *table.Query[schema.LimitRow], names []string, keys []Key) Pending {
 	limits := table.Find(q)
 	limits.Brief = b.isBrief
@@ -272,8 +271,9 @@ func (b *Book) LimitsOf(trigger string) (limits []schema.LimitRow) {
 	return limits
 }
 
-// ReadKeys reads the usage of the limit keys in demand, which says how many jobs may want to start under each key.
-// Afterwards, a key's free capacity ([Use.Room]) is exact if it is below that demand.
+// ReadKeys reads how much capacity is in use under each limit key in the map demand. The map's values say how many jobs
+// want to start under each key. Afterwards, a key's free capacity ([Use.Room]) is exact if it is too low for that many
+// jobs.
 func (b *Book) ReadKeys(ctx context.Context, db driver.Reader, demand map[Key]int, now time.Time) error {
 	if missing, found := b.findKeys(slices.Collect(maps.Keys(demand))); len(missing) > 0 {
 		if err := db.Read(ctx, &found.Read); err != nil {
@@ -334,7 +334,7 @@ func (s Seen) NamesOf(trigger string) string {
 	return strings.Join(s.names[KindOf(trigger)], "\x00")
 }
 
-// IsEmpty reports whether no kind had named limits when it was last read.
+// IsEmpty reports whether the snapshot has no job kind with a named limit (a limit that kinds can share).
 func (s Seen) IsEmpty() bool { return len(s.names) == 0 }
 
 // KindsWithoutKeys returns, in ascending order, the job kinds that had a named limit which counts all jobs together

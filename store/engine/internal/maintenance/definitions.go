@@ -17,20 +17,20 @@ import (
 // definedQueues is how many queues one step of a [definitionSweep] checks for job kinds with outdated options.
 const definedQueues = 256
 
-// A definitionSweep applies the definitions (the options that code gives job kinds) that a deployment has changed to
-// the queues that have no due job. Otherwise a queue would get the new options only with its next job, and that would
-// undo what an operator has configured since the deployment.
+// A definitionSweep is a scan that applies changed job kind options to idle queues after a deployment. Without it, a
+// queue would get the new options only with its next job. That late change would overwrite what an operator has
+// configured since the deployment.
 //
-// A process makes one pass over all queues for each set of definitions: at once if its claims find no jobs, and
-// otherwise with pauses. A pass writes only if a definition has changed. The zero value is ready for use.
+// A process scans all queues once for each set of options that its workers have. It scans without pauses while its
+// claims find no jobs. The scan writes only where options have changed. The zero value is ready for use.
 type definitionSweep struct {
 	pacer Pacer
 	// left has the keys of the queues that the current pass has not yet checked for outdated job kind options.
 	left []int64
 }
 
-// sweepDefinitions applies the worker's definitions (the options in its code) to the job kinds of the next queues, if a
-// step of that pass over all queues is due. hasMore reports that an idle caller should run the next step at once.
+// sweepDefinitions runs the next step of a scan over all queues, if that step is due. The scan applies the job kind
+// options from the worker's code to each queue. hasMore reports that an idle caller should run another step at once.
 func (j Jobs) sweepDefinitions(ctx context.Context, req occurrence.ClaimOccurrences, isIdle bool) (hasMore bool, err error) {
 	if len(req.Definitions) == 0 || j.Handle.Joined {
 		return false, nil
@@ -59,8 +59,8 @@ func (j Jobs) sweepDefinitions(ctx context.Context, req occurrence.ClaimOccurren
 	return pause == 0, err
 }
 
-// redefineQueues applies the worker's definitions (the options in its code) to the job kinds in these queues that have
-// other stored options. It skips kinds whose rows are locked, which get the options with their next job.
+// redefineQueues applies the job kind options from the worker's code to the given queues, wherever the stored options
+// differ. It skips a kind whose row is locked. That kind gets the options with its next job.
 func (j Jobs) redefineQueues(ctx context.Context, req occurrence.ClaimOccurrences, queues []int64) error {
 	if len(queues) == 0 {
 		return nil

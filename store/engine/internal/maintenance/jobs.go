@@ -54,8 +54,9 @@ func (j Jobs) BeforeSearch(ctx context.Context, req occurrence.ClaimOccurrences)
 	return err
 }
 
-// SawTime runs a step of each due maintenance task that is paced by the store's clock. A claim's search for due jobs
-// passes on the time that it has read, so these tasks need no query for the time.
+// SawTime passes the database's current time to the maintenance tasks, and runs the periodic scans of job times and
+// unused limit keys if they are due. A search for due jobs calls it with the time that it has read anyway, which saves
+// these tasks a query.
 func (j Jobs) SawTime(ctx context.Context, now time.Time) error {
 	j.Progress.clock.See(now)
 	if err := j.sweepTimes(ctx, now); err != nil {

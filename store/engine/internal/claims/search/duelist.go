@@ -13,17 +13,17 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// The due list orders job kinds as a claim would pick their first jobs, so that a claim needs to read only the first
-// few kinds.
+// The due list has the job kinds with due jobs, sorted so that the kind whose job should be leased next comes first. A
+// claim then needs to read only the first few kinds.
 //
-// The list has two levels. Kinds are grouped into lines: a [Line] is the kinds of one queue that have the same named
-// limits, so without named limits it is a whole queue. Lines are sorted by the priority of their best job, and then by
-// their turn: the time since which they have waited. Within a line, kinds are sorted by their first jobs.
+// The list has two levels. The kinds of one queue that have the same named limits (limits that kinds can share) form a
+// group, called a [Line]. Groups are sorted by the highest priority of their jobs, and then by how long they have
+// waited for a claim. Within a group, kinds are sorted by their first jobs.
 //
-// If there are too many kinds or queues to read them all in each poll, the list outlives a search, and its entries are
-// optimistic: other claims take jobs, which only moves a kind back. So a search reads the first jobs of the first
-// entries, corrects those entries, and repeats that until the first ones are all correct. What moves a kind forward,
-// such as a new job with a higher priority, comes from the wake index, which spans the jobs of all kinds.
+// If there are too many kinds or queues to read them all in each poll, the process keeps the list between polls. An
+// entry can then be too far in front, because other claims have taken its jobs. So a search rereads the first entries
+// and corrects them, until they are all up to date. It learns of jobs that move a kind forward, such as a new job with
+// a higher priority, from the wake index, which covers the jobs of all kinds.
 
 // A DueList has the job kinds that may have due jobs, in the order in which claims should serve them. It is safe for
 // concurrent use, and the zero value is empty.
@@ -34,17 +34,17 @@ type DueList struct {
 	queues []*listedQueue
 	byKey  map[Line]*listedQueue
 	kinds  map[schema.QueueTriggerKey]ListedKind
-	// lastTurn is the greatest round-robin position that any group of kinds has had in this list. The group with the
-	// greatest position is served last.
+	// lastTurn is the greatest round-robin position that this list has seen. Claims lease jobs from groups of job kinds
+	// (usually whole queues) in ascending order of their positions.
 	lastTurn uint64
 }
 
-// A Line identifies a group of job kinds: those of one queue that have the same named limits (limits that kinds can
-// share). Lines are served round-robin, and without named limits a line is a whole queue.
+// A Line identifies the job kinds of one queue that have the same named limits (limits that kinds can share). Without
+// named limits, a line is a whole queue. Claims lease jobs from the lines round-robin, and also from the kinds within a
+// line that has limits.
 //
-// If all kinds of a queue shared one round-robin position, a queue that keeps getting other jobs would always be the
-// last to ask for a scarce limit, and never get it. Within a line that has limits, the kinds are served round-robin
-// too, by the positions that are stored in their rows.
+// A round-robin among whole queues would not be fair. A queue that keeps getting jobs of its other kinds would always
+// be at the back, and would never get the capacity of a scarce limit.
 type Line struct {
 	Queue int64
 	// limits has the names of the named limits that the group's kinds have in common, joined by NUL bytes.
@@ -72,22 +72,21 @@ type ListedKind struct {
 	Key schema.QueueTriggerKey
 	// Limits has the names of the kind's named limits (limits that kinds can share), joined by NUL bytes.
 	Limits string
-	// Head is the job by which the kind is sorted: none of the kind's due jobs is picked before Head. Head's order key
-	// and attempts are not set.
+	// Head is the kind's next job to lease, by which the kind is sorted in the list. None of the kind's due jobs is
+	// picked before Head. Its fields OrderKey and Attempt are not set.
 	Head queuerules.Candidate
-	// served says when a claim last served the kind, for the round-robin, as stored in the kind's row. It is 0 if that
-	// is unknown, or the kind has no named limits.
+	// served is when a claim last leased a job of this kind, as a timestamp in the format of job numbers. It orders the
+	// kinds that compete for a shared limit. It is 0 if it is unknown, or the kind has no shared (named) limits.
 	served uint64
-	// IsTimed reports that one of the kind's due jobs is delayed, is requeued, is indexed under its limit key, or has
-	// lost its lease. The index of due jobs does not have such jobs in the order in which they were enqueued.
+	// IsTimed reports that the index may not list the kind's due jobs in the order in which they should be leased. That
+	// is so if a due job is delayed, is requeued, is indexed by its limit key, or has an expired lease.
 	IsTimed bool
 }
 
 func (k ListedKind) line() Line { return Line{k.Key.Queue, k.Limits} }
 
-// waitsSince returns since when the kind has waited: since a claim last served it, or since its first job was enqueued
-// or requeued, whichever is later. The unit is that of job numbers, which grow with time. Kinds with the same queue and
-// named limits are ordered by it.
+// waitsSince returns when the kind began to wait for a claim, as a timestamp in the format of job numbers. That is when
+// a claim last leased one of its jobs, or when its first job was enqueued or requeued, whichever is later.
 func (k ListedKind) waitsSince() uint64 { return max(k.served, k.Head.Rank, k.Head.Number) }
 
 // compareKinds orders job kinds that have the same queue and named limits: by the priority of their first jobs, then
@@ -102,14 +101,15 @@ func compareKinds(a, b ListedKind) int {
 // limits. Most queues have only one group.
 type listedQueue struct {
 	key Line
-	// served says when a claim last served any kind of the group, as far as is known from the kinds' rows.
+	// served is when a claim last leased a job of any kind in this group, as far as the kinds' rows tell. It is a
+	// timestamp in the format of job numbers.
 	served uint64
 	// kinds are the entries of the group's job kinds, sorted by compareKinds.
 	kinds []ListedKind
 }
 
-// turn returns since when this group of job kinds has waited: since a claim last served it, or since its first job was
-// enqueued, whichever is later. The unit is that of job numbers, which grow with time.
+// turn returns when this group of job kinds began to wait for a claim, as a timestamp in the format of job numbers.
+// That is when a claim last leased one of its jobs, or when its first job was enqueued, whichever is later.
 func (q *listedQueue) turn() uint64 { return max(q.served, q.kinds[0].waitsSince()) }
 
 func (q *listedQueue) priority() int { return q.kinds[0].Head.Priority }
@@ -120,8 +120,8 @@ func compareQueues(a, b *listedQueue) int {
 	return cmp.Or(cmp.Compare(b.priority(), a.priority()), cmp.Compare(a.turn(), b.turn()), a.key.Compare(b.key))
 }
 
-// Set adds a job kind to the list, or replaces the kind's entry. served says when a claim last served the kind, as
-// stored in the kind's row for the round-robin.
+// Set adds a job kind to the list of kinds with due jobs, or replaces the kind's entry. served is the timestamp from
+// the kind's row that says when a claim last leased one of its jobs.
 func (l *DueList) Set(k ListedKind, served uint64) {
 	if k.Limits != "" {
 		k.served = served
@@ -154,8 +154,9 @@ func (l *DueList) remove(key schema.QueueTriggerKey) (ListedKind, bool) {
 	return old, ok
 }
 
-// MoveBack moves a group of job kinds, usually a whole queue, back in the round-robin order, because a claim has served
-// one of its kinds at the time turn. It does nothing if the group is not listed, or was served later.
+// MoveBack moves a group of job kinds, usually a whole queue, back in the round-robin order of claims. turn is the
+// timestamp at which a claim leased one of the group's jobs. MoveBack does nothing if the group is not listed, or
+// already has a later timestamp.
 func (l *DueList) MoveBack(queue Line, turn uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -227,42 +228,44 @@ func (l *DueList) queueKeys() (keys []int64) {
 	return slices.Compact(keys)
 }
 
-// A RankedKind is a job kind that may have due jobs, together with its position in the round-robin among queues and
-// kinds.
+// A RankedKind is a job kind that may have due jobs, together with its place in the order in which claims lease jobs
+// from queues and kinds.
 type RankedKind struct {
 	ListedKind
 	Standing
-	// round is how many kinds with the same queue, named limits and priority are served before this one.
+	// round is this kind's index among the job kinds that have the same queue, named limits and priority. Sorting by
+	// round interleaves the kinds of different queues, so claims lease from the queues round-robin.
 	round int
 }
 
-// A Standing is the round-robin position of a job kind and of its line, the kinds that have the same queue and named
-// limits. A claim needs it to pick jobs fairly, and to know whether it must store a new position in the kind's row.
+// A Standing says where a job kind stands in the round-robin order in which claims lease jobs from queues and kinds. A
+// claim needs it to pick jobs fairly, and to know whether it must store a new position in the kind's row.
 type Standing struct {
-	// LineTurn says since when the kind's group (the kinds with the same queue and named limits) has waited for a
-	// claim. The unit is that of job numbers, which grow with time.
+	// LineTurn is when the kind's group began to wait for a claim, as a timestamp in the format of job numbers. A group
+	// is the job kinds of one queue that have the same named limits. Within a priority, the group that has waited
+	// longest goes first.
 	LineTurn uint64
-	// LastTurn is the greatest round-robin position of any group of kinds with due jobs. A claim assigns a greater one
-	// to send a group to the back.
+	// LastTurn is the greatest round-robin position of any queue with due jobs. Claims lease jobs from queues in
+	// ascending order of position. To send a queue to the back, a claim gives it a position above LastTurn.
 	LastTurn uint64
-	// RivalLine is the highest priority of a due job in another queue, or of a kind with other named limits. It is
-	// math.MinInt if there is no such job.
+	// RivalLine is the highest priority of the due jobs outside this kind's group, or math.MinInt if there are none. A
+	// group is the job kinds of one queue that have the same named limits.
 	RivalLine int
 
-	// KindTurn says since when the kind has waited for a claim, in the unit of LineTurn. It is 0 unless another kind of
-	// the same queue waits for the same named limits.
+	// KindTurn is when this job kind began to wait for a claim, as a timestamp in the format of job numbers. It orders
+	// the kinds of one queue that compete for the same shared (named) limits. It is 0 if no other kind competes.
 	KindTurn uint64
-	// RivalKind is the highest job priority of another kind in the same queue that waits for the same named limits, or
-	// math.MinInt if there is no such kind.
+	// RivalKind is the highest priority among the due jobs of the other kinds that compete with this kind. Those are
+	// the kinds with the same queue and the same shared (named) limits. It is math.MinInt if there are none.
 	RivalKind int
 
-	// LinesRotate reports that several queues have due jobs, or that several kinds wait for one named limit. Only then
-	// do claims store round-robin positions in the kinds' rows.
+	// LinesRotate reports that claims must lease jobs round-robin, because several queues have due jobs, or several job
+	// kinds compete for one shared (named) limit. Only then do claims store round-robin positions in the kinds' rows.
 	LinesRotate bool
 }
 
-// first returns the first n kinds, in the order in which [queuerules.DecideClaim] would pick their first jobs if they
-// had no others. If each of these kinds can give a job, the first n picks among all jobs come from them.
+// first returns the n job kinds whose jobs should be leased next, in that order. If each of them has a job that can
+// start, a claim for n jobs needs no other kind.
 func (l *DueList) first(n int) (ranked []RankedKind) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -272,8 +275,8 @@ func (l *DueList) first(n int) (ranked []RankedKind) {
 	return firstOf(ranked, n)
 }
 
-// rank appends the first n job kinds of the group l.queues[index] to ranked, each with its round-robin position. The
-// caller holds l.mu.
+// rank appends the first n job kinds of the group l.queues[index] to ranked. It adds to each kind its position in the
+// round-robin order, and the priorities of the jobs that compete with it. The caller holds l.mu.
 func (l *DueList) rank(ranked []RankedKind, index, n int) []RankedKind {
 	q := l.queues[index]
 	s := Standing{LineTurn: q.turn(), LastTurn: l.lastTurn, RivalLine: math.MinInt, RivalKind: math.MinInt, LinesRotate: l.rotates()}
@@ -299,8 +302,9 @@ func (l *DueList) rank(ranked []RankedKind, index, n int) []RankedKind {
 	return ranked
 }
 
-// firstOf sorts job kinds by the priority of their first jobs, and within a priority round-robin among their groups
-// (the kinds with the same queue and named limits). It returns the first n kinds.
+// firstOf sorts job kinds into the order in which claims should lease their jobs, and returns the first n. Higher
+// priorities come first. Within a priority, the kinds of different queues, or with different named limits, alternate
+// round-robin.
 func firstOf(ranked []RankedKind, n int) []RankedKind {
 	slices.SortStableFunc(ranked, func(a, b RankedKind) int {
 		return cmp.Or(cmp.Compare(b.Head.Priority, a.Head.Priority), cmp.Compare(a.round, b.round), cmp.Compare(a.LineTurn, b.LineTurn))

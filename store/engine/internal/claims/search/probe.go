@@ -40,8 +40,8 @@ type DueKind struct {
 	// Sections are the ranges of the index of due jobs (requeued, ready, delayed or leased) in which a claim looks for
 	// this kind's jobs.
 	Sections []schema.Section
-	// Bounds say where a claim starts to read in each range of the index of due jobs, to skip deleted entries. They are
-	// nil unless the search has started its own reads there.
+	// Bounds are the index positions at which a claim starts to read this kind's due jobs, to skip the entries of
+	// deleted rows. If Bounds is nil, the claim reads from the beginning.
 	Bounds LowerBounds
 
 	// firstReady and firstRequeued are the kind's first ready job and its first requeued job. Each is zero if no such
@@ -53,12 +53,12 @@ type DueKind struct {
 	// mayQuarantine reports that a due job may have used up its attempts. A claim must then quarantine that job, even
 	// if the kind's limits are full.
 	mayQuarantine bool
-	// Scan has the next keys of the kind's per-key limits that let a job start. It is nil unless the kind has a per-key
-	// limit, or jobs that are indexed under their limit keys.
+	// Scan has the limit keys with free capacity for which a claim should lease this kind's jobs next. It is nil unless
+	// the kind has a per-key limit, or has jobs that are indexed by limit key.
 	Scan *KeyScan
 
-	// Standing is the round-robin position of the kind and its queue. It is zero until the search has put the kind into
-	// a batch for a claim.
+	// Standing is the place of the kind and of its queue in the round-robin order in which claims lease jobs. It is
+	// zero until the search hands the kind to a claim.
 	Standing
 }
 
@@ -105,7 +105,8 @@ func (s *Search) newProbe(view jobqueue.View, sc shortcut) probe {
 // except those of flows (workflows).
 func WantsKind(req occurrence.ClaimOccurrences, kind string) bool {
 	if len(req.Triggers) == 0 {
-		return !jobstep.IsFlow(kind) // only its own handler can run a flow
+		// A request that names no job kinds gets no workflows, because only a workflow's own handler can run it.
+		return !jobstep.IsFlow(kind)
 	}
 	return slices.Contains(req.Triggers, kind)
 }
@@ -118,8 +119,9 @@ func findHeads(kinds []schema.QueueTriggerRow, sc shortcut) *table.Read[schema.O
 		bounds := sc.bounds[k.Key()]
 		heads.Add(bounds.LookUp(k, bounds.firstSection()))
 		heads.Add(bounds.LookUp(k, schema.DelayedSection))
-		// Look for expired leases only in a read without cached start positions. Finished jobs leave deleted index
-		// entries among the live leases, and no start position can skip those.
+		// Read the first leased job, to find an expired lease, only if the reads start at the beginning of the index.
+		// Otherwise they are meant to skip deleted index entries, which is impossible here: finished jobs leave such
+		// entries among the live leases.
 		if bounds == nil {
 			heads.Add(bounds.LookUp(k, schema.LeasedSection))
 		}
@@ -178,8 +180,8 @@ func (s *Search) applyProbe(view jobqueue.View, p probe, found []schema.Occurren
 		if heads[key] == nil {
 			continue
 		}
-		// Also consider the best due job that an index scan has shown, because the earliest delayed job need not have
-		// the highest priority.
+		// The earliest delayed job need not have the highest priority. So if the scan over all kinds' jobs has found a
+		// due job of this kind that should run first (s.timers), sort the kind by that job.
 		if timer, ok := s.timers[key]; ok && entries[key].IsTimed {
 			keepFirst(entries, timer)
 		}
@@ -224,8 +226,8 @@ func Compensates(req occurrence.ClaimOccurrences, key schema.QueueTriggerKey) bo
 	return compensated != key && req.Definitions[compensated.Trigger].GivesUp
 }
 
-// keepFirst adds k to entries. If k's job kind already has an entry, the merged entry's Head is whichever of the two
-// jobs a claim would pick first.
+// keepFirst adds k to entries, which has the next job to lease for each job kind. If the kind already has an entry,
+// keepFirst keeps the job that a claim would lease first.
 func keepFirst(entries map[schema.QueueTriggerKey]ListedKind, k ListedKind) {
 	if old, ok := entries[k.Key]; ok {
 		k.IsTimed = k.IsTimed || old.IsTimed
@@ -246,8 +248,9 @@ func SettingsOf(k schema.QueueTriggerRow) occurrence.Settings {
 	return settings
 }
 
-// applyTurns moves queues back in the list of due kinds, to the round-robin positions that earlier claims have stored
-// in these kinds' rows. It ignores the kinds that the worker's request does not ask for.
+// applyTurns reorders the list of job kinds with due jobs, so that queues whose jobs were leased recently come last. It
+// takes the round-robin positions from the given rows, in which earlier claims have stored them. It ignores the kinds
+// that the worker does not ask for.
 func (s *Search) applyTurns(kinds []schema.QueueTriggerRow) {
 	for _, k := range kinds {
 		if k.Turn > 0 && WantsKind(s.request, k.Trigger) {
@@ -256,8 +259,8 @@ func (s *Search) applyTurns(kinds []schema.QueueTriggerRow) {
 	}
 }
 
-// setHeads stores the kind's first due requeued, ready, delayed and leased jobs. It adds the index section of each to
-// the sections that a claim reads.
+// setHeads stores the kind's first due job in each state: requeued, ready, delayed and leased. It adds those states to
+// k.Sections, so that a claim reads the kind's jobs in them.
 func (k *DueKind) setHeads(heads []schema.OccurrenceRow) {
 	for _, head := range heads {
 		k.AddSections(head.Section())
@@ -308,8 +311,9 @@ type duePosition struct {
 // behind which reads start, to skip deleted entries. A section without a bound is read from its beginning.
 type LowerBounds map[schema.Section]duePosition
 
-// LookUp returns the index key from which to read a kind's jobs in one section of the index of due jobs: the section's
-// lower bound, or else its start.
+// LookUp returns the index key from which to read a job kind's requeued, ready, delayed or leased jobs, whichever
+// section names. If b has a position that skips deleted entries there, that is the key. Otherwise the key is the start
+// of that index range.
 func (b LowerBounds) LookUp(k schema.QueueTriggerRow, section schema.Section) schema.OccurrenceRow {
 	row := k.In(section.Phase())
 	row.At = section.Start()
@@ -320,8 +324,8 @@ func (b LowerBounds) LookUp(k schema.QueueTriggerRow, section schema.Section) sc
 	return row
 }
 
-// firstSection returns the section of the index in which a search starts to look for a kind's first ready job. That is
-// the section of the requeued jobs, unless the bounds show that it was empty.
+// firstSection returns the index range in which a search starts to look for a job kind's first ready job. Requeued jobs
+// sort before the other ready jobs, so it returns their range, unless b shows that there were none.
 func (b LowerBounds) firstSection() schema.Section {
 	_, hadRequeued := b[schema.RequeuedSection]
 	if _, isBounded := b[schema.ReadySection]; isBounded && !hadRequeued {
@@ -330,8 +334,8 @@ func (b LowerBounds) firstSection() schema.Section {
 	return schema.RequeuedSection
 }
 
-// probeTimes records how long it took to read the first jobs of one set of kinds from the beginning of the index. If
-// those reads have become slow, it may pay to start behind the deleted index entries.
+// probeTimes records how long the queries for the first due jobs of some job kinds took. Deleted index entries slow
+// these queries down. If they have become slow, later searches may start at a position after those entries.
 type probeTimes struct {
 	// claimed counts the jobs that the claims for these kinds have leased.
 	claimed int
@@ -360,8 +364,9 @@ func (t *probeTimes) add(took time.Duration) {
 	t.recent[0] = took
 }
 
-// areSlowerThan reports whether each recent read of the kinds' first jobs took more than slowProbe times as long as
-// other. It is false until enough jobs were claimed for their deleted index entries to be the cause.
+// areSlowerThan reports whether each recent query for the job kinds' first due jobs took more than slowProbe times the
+// duration other. It is false until claims have leased shortcutAfterJobs jobs, because only many deleted index entries
+// can explain a slow query.
 func (t *probeTimes) areSlowerThan(other time.Duration) bool {
 	return t.claimed >= shortcutAfterJobs && slices.Min(t.recent[:]) > slowProbe*other
 }

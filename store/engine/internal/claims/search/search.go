@@ -73,30 +73,33 @@ type Search struct {
 	// list has the job kinds that may have due jobs, best first. It is nil until the search has begun. If there are too
 	// many kinds or queues to read them all in each poll, the searches of a process share the list.
 	list *DueList
-	// probed has the result for each kind whose first jobs the search has read. The value is nil for a kind that can't
-	// give a job now.
+	// probed has the job kinds whose first due jobs the search has read, with those jobs. The value is nil if no job of
+	// the kind can start now.
 	probed map[schema.QueueTriggerKey]*DueKind
 	// batchSize is how many job kinds the search hands to one claim transaction. It grows after each transaction that
 	// has leased nothing.
 	batchSize int
-	// stalled are the kinds, at most maxStalled, that SetAside has removed from the list of due kinds because they
-	// could not give a job. RestoreStalled puts them back.
+	// stalled are the job kinds that SetAside has removed from the list of due kinds, because none of their due jobs
+	// can start now. RestoreStalled puts them back. There are at most maxStalled.
 	stalled []ListedKind
-	// shortcut has the index positions at which the reads of each kind's first jobs start, to skip deleted index
-	// entries. It is zero if there are none. If those reads find nothing, the search restarts without the positions.
+	// shortcut has the index positions at which the search starts to read each job kind's due jobs, to skip the entries
+	// of deleted rows. If it is zero, the search reads from the beginning. If the search finds no job after these
+	// positions, it also reads again from the beginning.
 	shortcut shortcut
 
 	// large has the additional state of a search among too many kinds or queues to read them all in each poll. It is
 	// nil in any other search.
 	large *largeSearch
-	// timers has each kind's best due job among the delayed jobs and expired leases that the search has found in the
-	// wake index, an index over the jobs of all kinds. Only a search among many kinds or queues fills it.
+	// timers has, for each job kind, the due job that should run first among its delayed jobs and expired leases. The
+	// jobs come from a scan of the index over all kinds' jobs. The search makes that scan only if there are too many
+	// kinds or queues to read each one.
 	timers map[schema.QueueTriggerKey]ListedKind
 	// fullKinds are the job kinds that a search among many kinds or queues leaves out in all queues, because one of
 	// their named limits is full.
 	fullKinds []string
-	// draft collects the keys of named limits that are full and hold back due jobs, in a search among many kinds or
-	// queues. If they hold back all due jobs, later searches reuse them: see [blockade].
+	// draft collects the full keys of the shared (named) limits that hold back due jobs. If these keys hold back all
+	// due jobs, the next searches only check whether one of the keys has capacity again. It is used only if there are
+	// too many job kinds or queues to read each one.
 	draft blockadeDraft
 
 	// seen has the named limits of each kind, as the process knew them when the search began.
@@ -104,8 +107,8 @@ type Search struct {
 	// book caches the rows and the usage of the named limits that the search has read. It is nil until a kind with such
 	// limits needs it.
 	book *limits.Book
-	// rounds tracks how far the claim's polls have come in scanning each kind's limit keys for one that lets a job
-	// start.
+	// rounds remembers which keys of per-key limits the claim's earlier polls have checked for free capacity, so that
+	// this search can continue there.
 	rounds *KeyRounds
 	// expectsRoom makes the search assume that no named limit is full, instead of reading the limits. The caller
 	// allows that by setting MayExpectRoom, which Restart clears.
@@ -113,8 +116,8 @@ type Search struct {
 	// ignoresLimits makes the search also return kinds whose limits are full. [FindAll] sets it.
 	ignoresLimits bool
 
-	// Inherited are the kinds with due jobs whose rows have a copy of a pause that was set for the kind in all tenants'
-	// queues. The caller checks whether the original pause has ended.
+	// Inherited are the job kinds with due jobs that are held back by a pause for all tenants. Each tenant's row has
+	// only a copy of that pause, so the caller must check whether the original has ended.
 	Inherited []schema.QueueTriggerRow
 	// Obstacles are the full limits that the search has met. The claim reports them to its worker.
 	Obstacles Obstacles
@@ -153,7 +156,8 @@ func (s *Search) NextBatches(ctx context.Context) (batches []Batch, err error) {
 				continue
 			}
 		}
-		// turnsBefore counts the round-robin positions that are reserved for the claims of the earlier batches.
+		// turnsBefore is an offset for the round-robin positions that a batch's claim assigns to its queues. It grows
+		// with each batch, to leave room for the positions that the claims of earlier batches assign.
 		turnsBefore := uint64(0)
 		for _, kinds := range ranked {
 			batches = append(batches, s.newBatch(kinds, turnsBefore))
@@ -169,8 +173,8 @@ func (s *Search) NextBatches(ctx context.Context) (batches []Batch, err error) {
 	}
 }
 
-// begin makes the search's first read. If the scope has few kinds and queues, that reads the first jobs of all kinds,
-// and lists the due kinds in s.list. Otherwise begin hands over to beginLarge.
+// begin starts the search. If there are few job kinds and queues, it reads the first jobs of every kind, and puts the
+// kinds with due jobs into s.list. Otherwise it calls beginLarge, which scans an index over all kinds' jobs.
 func (s *Search) begin(ctx context.Context) error {
 	s.probed = map[schema.QueueTriggerKey]*DueKind{}
 	s.seen = s.Limits.Of(s.request.Scope.EventStore)
@@ -218,21 +222,21 @@ func (s *Search) begin(ctx context.Context) error {
 }
 
 const (
-	// minBatch is the fewest job kinds that a search allows in a batch, however few jobs a claim asks for, because some
-	// kinds may turn out to be at their limits.
+	// minBatch is how many job kinds a search offers to a claim even if the worker asks for fewer jobs. The extra kinds
+	// help if some turn out to be at their limits.
 	minBatch = 8
-	// queuesPerSearch is for how many queues a search makes a batch of kinds at a time, if the database spreads its
-	// queues over several servers.
+	// queuesPerSearch is the maximum number of queues from which one search returns job kinds with due jobs. It applies
+	// only if the queues are spread over several database servers, where each queue needs its own claim.
 	queuesPerSearch = 32
 )
 
-// A Batch is the job kinds from which one transaction leases jobs. If each of these kinds has a job to give, the claim
-// needs no other kinds.
+// A Batch is the set of job kinds from which one claim transaction leases jobs. It has enough kinds to fill the
+// worker's request if each kind has a job that can start.
 type Batch struct {
 	// Kinds are the kinds to claim from, sorted by key.
 	Kinds []DueKind
-	// Outside are the kinds with due jobs that rank next after the batch's own. The claim must not lease a job that
-	// ranks behind the first job of such a kind.
+	// Outside are the next job kinds with due jobs that did not fit into the batch. The claim must not lease a job that
+	// should run after the first job of one of these kinds.
 	Outside []RankedKind
 	// LeftOut is the highest priority of a due job in the queues that were left out of the batch because they can be on
 	// other database servers. It is math.MinInt if there are no such queues.
@@ -248,8 +252,9 @@ type Batch struct {
 	fullKinds []string
 }
 
-// rankKinds returns the job kinds whose due jobs should be claimed first, as one slice for each batch. With few kinds
-// and queues, it returns all due kinds, and otherwise twice as many as a batch needs.
+// rankKinds returns the job kinds with due jobs in the order in which they should be claimed, as one slice for each
+// claim transaction. If there are too many kinds or queues to read each one, a slice has at most twice s.batchSize
+// kinds.
 func (s *Search) rankKinds() [][]RankedKind {
 	n := 2 * s.batchSize
 	if s.large == nil {
@@ -264,10 +269,11 @@ func (s *Search) rankKinds() [][]RankedKind {
 	return nil
 }
 
-// newBatch makes a batch of the first batchSize kinds of ranked, whose first jobs the search must have read. With few
-// kinds and queues, it also includes every kind whose due jobs are ordered by time, because the first job of such a
-// kind does not show its highest priority. turnsBefore is how many round-robin positions to leave for the claims of
-// earlier batches.
+// newBatch returns the job kinds for one claim transaction: the first s.batchSize kinds of ranked. The search must have
+// read their first jobs. turnsBefore is an offset for the round-robin positions that the claim assigns.
+//
+// If there are few kinds and queues, the batch also has every kind whose due jobs the index does not sort by priority,
+// such as delayed jobs. The first job of such a kind can hide a job with a higher priority.
 func (s *Search) newBatch(ranked []RankedKind, turnsBefore uint64) Batch {
 	b := Batch{LeftOut: math.MinInt, fullKinds: s.fullKinds, Seen: s.seen, ExpectsRoom: s.expectsRoom}
 	if s.Handle.Partition != nil {
@@ -288,12 +294,12 @@ func (s *Search) newBatch(ranked []RankedKind, turnsBefore uint64) Batch {
 	return b
 }
 
-// maxStalled bounds how many kinds the next search checks again after they had due jobs but could not give one. Any
-// other such kinds wait until the scan of the index over all kinds' jobs (the wake index) reaches them, so that many
-// paused or full kinds don't slow each claim down.
+// maxStalled bounds how many paused or full job kinds a search keeps in the list of due kinds, where the next search
+// checks them again. Without the bound, many such kinds would slow down every claim. The other kinds return to the list
+// when the scan of the index over all kinds' jobs reaches them.
 const maxStalled = 32
 
-// SetAside removes a job kind from this search because the kind can't give a job now, although it has due jobs.
+// SetAside removes a job kind from this search, because none of its due jobs can start now.
 func (s *Search) SetAside(key schema.QueueTriggerKey) {
 	s.probed[key] = nil
 	s.draft.unexplained++
@@ -302,8 +308,8 @@ func (s *Search) SetAside(key schema.QueueTriggerKey) {
 	}
 }
 
-// GoOn prepares the search to return another, larger batch of job kinds, after a claim has leased nothing from the last
-// batch. retryAfter is the time until that last batch may have a job to give.
+// GoOn prepares the search to return a larger batch of job kinds, after a claim has leased nothing from the last batch.
+// retryAfter is the time until a job of the last batch may be able to start.
 func (s *Search) GoOn(retryAfter time.Duration) {
 	s.Next = min(s.Next, retryAfter)
 	s.batchSize = min(2*s.batchSize, max(s.batchSize, s.list.len()))
@@ -348,8 +354,9 @@ func (o *Obstacles) AddFull(limit jobhost.Limit, untilToken time.Duration) {
 // event store. Losing it only slows down the next searches. It is safe for concurrent use.
 type State struct {
 	view *jobqueue.ViewCache
-	// claimsWithRoom counts the consecutive claims that no named limit has held back. From trustedAfter such claims on,
-	// searches stop reading the named limits.
+	// claimsWithRoom counts the consecutive claims that have leased jobs without meeting a full named limit (a limit
+	// that job kinds can share). Once the count reaches trustedAfter, searches save a query by assuming that no such
+	// limit is full.
 	claimsWithRoom atomic.Int64
 
 	// mu guards the fields below. It is never held during a database read.
@@ -367,8 +374,8 @@ type State struct {
 // kinds.
 func NewState(view *jobqueue.ViewCache) *State { return &State{view: view} }
 
-// maxHints bounds for how many sets of job kinds a [State] caches the results of earlier searches. A worker that has
-// only spare slots left keeps changing the set of kinds that it asks for.
+// maxHints is the maximum number of cache entries in a [State], which has one entry for each set of job kinds that
+// claims ask for. A nearly full worker keeps changing that set, so the cache needs a bound.
 const maxHints = 100
 
 // claimHints are what a search for due jobs caches for later searches that ask for the same job kinds. The zero value
@@ -382,11 +389,12 @@ type claimHints struct {
 	// shortcut has the index positions at which the next reads of the kinds' first jobs may start, to skip deleted
 	// entries. It is ignored once it has expired.
 	shortcut shortcut
-	// pending has the batches of due kinds that a search has found and no claim has tried yet. It has any only if the
-	// database spreads its queues over several servers.
+	// pending has the batches of job kinds with due jobs that a search has found and no claim has tried yet. It is
+	// empty unless the queues are spread over several database servers.
 	pending pendingBatches
 
-	// lastUpdate is the value of State.updates when these hints were last changed.
+	// lastUpdate tells how recently this cache entry was changed, so that the oldest entry can be evicted. It is the
+	// value of the counter State.updates at that change.
 	lastUpdate uint64
 }
 
@@ -421,9 +429,11 @@ func (s *State) dropOldestHints() {
 	delete(s.hints, slices.MinFunc(slices.Collect(maps.Keys(s.hints)), byAge))
 }
 
-// CountClaim records how many jobs a claim has leased. isHeldBack reports that the claim has filled all named limits
-// that it has met. CountClaim returns the list of due kinds that searches share, for the claim to update. It returns
-// nil if there are so few kinds and queues that each search makes its own list.
+// CountClaim records how many jobs a claim has leased, for later searches. isHeldBack reports that the claim has used
+// up all capacity of its shared (named) limits, so the next claim will probably get no more jobs than this one.
+//
+// CountClaim returns the process's cached list of job kinds with due jobs, which the claim must update. It returns nil
+// if there are so few kinds and queues that each search makes its own list.
 func (s *State) CountClaim(req occurrence.ClaimOccurrences, b Batch, jobs int, isHeldBack bool) *DueList {
 	s.updateHints(req.Triggers, func(h *claimHints) { h.times.claimed += jobs })
 	if large := s.hintsOf(listName(req.Triggers, b.fullKinds)).large; large != nil {
