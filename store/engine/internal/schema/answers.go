@@ -15,8 +15,8 @@ type AnswerRow struct {
 	once.Record
 	AnsweredAt time.Time
 
-	// IsOnlyID says that retention has deleted the handler's stored result and kept only the message's id. This row was
-	// then rebuilt from a [MessageIDRow].
+	// IsOnlyID says that retention has deleted the result of the message's handler, and kept the message's id to detect
+	// a redelivery. The content of this row then comes from a [MessageIDRow].
 	IsOnlyID bool
 }
 
@@ -36,35 +36,40 @@ var (
 	AnswerByID = table.NewQuery(AnswerTable, "handler message_id", "", table.Confirmed)
 )
 
-// PrunedRow returns the row with a handler's retention watermark: the stored results of messages published up to that
-// time may have been deleted. The row is stored among the results with an empty message id, so that one query finds
-// both the watermark and a message's result.
+// PrunedRow returns the row that stores how far retention has deleted a handler's message results. through is that
+// watermark: the results of messages published up to that time may be gone. The row is in the table of results, with an
+// empty message id, so one query finds both the watermark and a result.
 //
-// The row's AnsweredAt is the watermark as far as releases up to 0.13 have raised it, or zero. Those releases wrote the
+// The row's AnsweredAt is the watermark as releases up to 0.13 have last written it, or zero. Those releases wrote the
 // watermark into both time columns, and deleted a result even if its message's key had dead letters.
 func PrunedRow(handler string, through time.Time) AnswerRow {
 	return AnswerRow{Record: once.Record{Key: once.Key{Handler: handler, PublishedAt: through}}}
 }
 
-// A MessageIDRow holds further fields of an answer, the stored result of handling a message. These fields have a table
-// of their own, because adding a column to the answers makes SQLite read that whole table. The row is written only if
-// the message's kind is known or its id must outlast retention, and is usually deleted with the answer.
+// A MessageIDRow extends an [AnswerRow], the stored result of handling a message. It adds a hash of the message's kind,
+// and whether the message's id must outlast retention. It is written only if one of the two is set, and is usually
+// deleted with the result. It has a table of its own, because adding a column to the results makes SQLite read that
+// whole table.
 //
-// If retention deletes the answer but keeps the id, it moves the answer's other fields here, except for the result
-// itself. Retention never scans this table.
+// If retention deletes the result but keeps the id, this row stays. It then takes over the message's body hash, refusal
+// flag and publication time. Retention never scans this table.
 type MessageIDRow struct {
 	Handler, ID string
-	AnsweredAt  time.Time // equals the time in the message's [AnswerRow]; it links the rows, as an id can be reused
-	KindSum     int64
-	KeepsID     bool
+	// AnsweredAt is when the message's result was stored. This row belongs to an [AnswerRow] only if both have the same
+	// time, because a message id can be reused.
+	AnsweredAt time.Time
+	KindSum    int64
+	KeepsID    bool
 
-	// The following fields are zero until retention deletes the message's stored result and moves them here.
+	// The following fields are zero at first. Retention copies them from the message's [AnswerRow] when it deletes that
+	// row but must keep the message's id.
 	BodySum     []byte
 	Refused     bool
 	PublishedAt time.Time
 }
 
-// The table with further fields of handled messages, and its look-up by handler and message id.
+// The table message_ids, and its look-up by handler and message id. It stores the kind hashes of handled messages, and
+// the message ids that retention must keep.
 var (
 	MessageIDTable = table.New("message_ids", func(r *MessageIDRow) []table.Column {
 		return []table.Column{
@@ -79,15 +84,16 @@ var (
 		}
 	})
 	messageIDByID = table.NewQuery(MessageIDTable, "handler message_id", "", table.Confirmed)
-	// unconfirmedMessageID is messageIDByID without the wait until the rows found are durable. Only a read that leads
-	// to a message being acknowledged needs that wait.
+	// unconfirmedMessageID finds a handled message's [MessageIDRow] without waiting until that row's commit is durable.
+	// A read that leads to acknowledging the message must wait, and uses messageIDByID.
 	unconfirmedMessageID = table.With(messageIDByID)
 )
 
 // IsLeft reports whether retention has deleted the message's stored result, and has left only this row with its id.
 func (r MessageIDRow) IsLeft() bool { return len(r.BodySum) > 0 }
 
-// MessageIDOf returns the [MessageIDRow] that is stored alongside a, the result of a handled message.
+// MessageIDOf returns the row that stores a handled message's kind hash, and whether retention must keep the message's
+// id. a is the stored result of handling that message.
 func MessageIDOf(a AnswerRow) MessageIDRow {
 	return MessageIDRow{Handler: a.Handler, ID: a.ID, AnsweredAt: a.AnsweredAt, KindSum: a.KindSum, KeepsID: a.KeepsID}
 }
@@ -99,8 +105,8 @@ func LeftIDOf(a AnswerRow) MessageIDRow {
 	return row
 }
 
-// PutMessageID returns the upsert of the [MessageIDRow] that goes with a handled message's result. The write is empty
-// unless the message's kind is known or its id must outlast retention.
+// PutMessageID returns the upsert that stores a handled message's kind hash, and whether retention must keep the
+// message's id. If neither is set in a, the write is empty.
 func PutMessageID(a AnswerRow) driver.Write {
 	write := table.Put(MessageIDTable)
 	if a.KindSum != 0 || a.KeepsID {
@@ -116,8 +122,8 @@ type AnswerLookUp struct {
 	IDs     *table.Read[MessageIDRow]
 }
 
-// FindAnswers returns an empty look-up for the stored results of handled messages, which reads them with q. The query
-// must return the primary key and answered_at.
+// FindAnswers prepares a look-up of the stored results of handled messages, using the query q. Name the messages with
+// [AnswerLookUp.Add]. q must select the primary key and answered_at.
 func FindAnswers(q *table.Query[AnswerRow]) AnswerLookUp {
 	ids := unconfirmedMessageID
 	if q.Durable {
@@ -126,7 +132,8 @@ func FindAnswers(q *table.Query[AnswerRow]) AnswerLookUp {
 	return AnswerLookUp{Answers: table.Find(q), IDs: table.Find(ids)}
 }
 
-// Add adds a message to the look-up. An empty id asks for the handler's retention watermark instead: see [PrunedRow].
+// Add makes the look-up search for the stored result of one message, given by its handler and id. With an empty id, it
+// searches for the time up to which retention has deleted the handler's results: see [PrunedRow].
 func (l AnswerLookUp) Add(handler, id string) {
 	l.Answers.Add(AnswerRow{Record: once.Record{Key: once.Key{Handler: handler, ID: id}}})
 	if id != "" {
@@ -134,14 +141,15 @@ func (l AnswerLookUp) Add(handler, id string) {
 	}
 }
 
-// Rows returns the stored message results that the look-up has found, merged from both tables. They are followed by an
-// empty result for each message of which retention has kept only the id.
+// Rows returns the stored results of the handled messages that the look-up has found. If retention has deleted a
+// message's result but kept its id, the message gets a placeholder at the end, with IsOnlyID set.
 func (l AnswerLookUp) Rows() []AnswerRow {
 	return WithMessageIDs(l.Answers.Rows(), l.IDs.Rows())
 }
 
-// WithMessageIDs joins the stored results of messages with their further fields in ids. It also appends an empty result
-// for each message of which retention has kept only the id.
+// WithMessageIDs fills in KindSum and KeepsID in rows, the stored results of handled messages. The values come from the
+// matching rows in ids. If retention has deleted a message's result but kept its id, a placeholder with IsOnlyID set is
+// appended.
 func WithMessageIDs(rows []AnswerRow, ids []MessageIDRow) []AnswerRow {
 	if len(ids) == 0 {
 		return rows
@@ -162,7 +170,8 @@ func WithMessageIDs(rows []AnswerRow, ids []MessageIDRow) []AnswerRow {
 	return rows
 }
 
-// answer returns an [AnswerRow] without content, for a message whose stored result was deleted while its id was kept.
+// answer returns a placeholder for a message's result that retention has deleted. It identifies the message and has
+// IsOnlyID set, but lacks what the handler returned.
 func (r MessageIDRow) answer() AnswerRow {
 	key := once.Key{Handler: r.Handler, ID: r.ID, PublishedAt: r.PublishedAt, KindSum: r.KindSum, KeepsID: r.KeepsID}
 	copy(key.BodySum[:], r.BodySum)

@@ -23,22 +23,26 @@ type (
 		Queue int64
 		queuerules.Item
 		Phase Phase
-		At    int64  // the sort key among the jobs of one kind and state, in the index that claims scan
-		Acts  []byte // rarely set fields of the job: an [OccurrenceActs] in JSON
-		Wake  Wake
+		// At orders the jobs of one kind and state in the index that claims scan. Its meaning depends on the state: for
+		// example, it is a delayed job's due time, and the end of a leased job's lease.
+		At   int64
+		Acts []byte // rarely set fields of the job: an [OccurrenceActs] in JSON
+		Wake Wake
 
 		// TraceAndMeta is the column trace, which holds both the job's trace context and its metadata: see
 		// [telemetry.JoinMeta]. [OccurrenceRow.ToItem] separates the two again.
 		TraceAndMeta string
 	}
 
-	// A Phase is a job's state as it is stored. Unlike the API, it tells ready jobs from delayed ones, and marks pruned
-	// jobs.
+	// A Phase is a job's state as the database stores it. It is finer than the API's state: a waiting job is either
+	// ready (due) or delayed, and a finished job is marked as pruned once its payload is deleted.
 	Phase int64
 
-	// An IDRow maps a job's id to the job's primary key: its queue and sequence number. It also has the payload's hash,
-	// which shows whether enqueuing the same id again is a duplicate or a conflict. These rows change only on erasure,
-	// so they have a table of their own: an index on the jobs table would make each job update a third more expensive.
+	// An IDRow maps a job's id to the job's primary key: its queue and sequence number. It also has the payload's hash.
+	// Enqueuing the same id again is a duplicate if the hash matches, and otherwise a conflict.
+	//
+	// These rows change only on erasure, so they have a table of their own. An index on the jobs table would make each
+	// job update a third more expensive.
 	IDRow struct {
 		Queue  int64
 		ID     [32]byte
@@ -50,8 +54,8 @@ type (
 	}
 )
 
-// The stored states of a job. "The states of a job" in ARCHITECTURE.md has their transitions, and what the sort column
-// "at" holds in each.
+// The states that a job can have in the database. The section "The states of a job" in ARCHITECTURE.md shows the
+// transitions between them.
 const (
 	Ready       Phase = 1
 	Delayed     Phase = 2
@@ -59,13 +63,14 @@ const (
 	Completed   Phase = 4
 	Quarantined Phase = 5
 	Cancelled   Phase = 6
-	Pruned      Phase = 10 // is added to Completed or Cancelled once the job's payload has been deleted
+	// Pruned is an offset: a finished job whose payload was deleted has the phase Completed+Pruned or Cancelled+Pruned.
+	Pruned Phase = 10
 )
 
-// KeepsFailures reports whether jobs in this phase store the errors of their recent attempts.
+// KeepsFailures reports whether jobs in this state store the errors of their recent attempts.
 //
-// Completed and cancelled jobs must not store them: an error can quote the payload, and the errors are in the column
-// "acts", which pruning and erasure keep.
+// Completed and cancelled jobs must not store errors, because an error can quote the payload. The quote would survive
+// the payload's deletion, as pruning and erasure keep the column "acts", which has the errors.
 func (p Phase) KeepsFailures() bool { return p < Completed || p == Quarantined }
 
 // The tables and common queries of jobs. The index that claims scan for due jobs, the "due index", is named
@@ -256,8 +261,9 @@ const BlockedOffset = 1 << 40
 // unfinished. A blocked job sorts after all other ready jobs in the index that claims scan.
 func (r *OccurrenceRow) IsBlocked() bool { return r.Phase == Ready && r.At > BlockedOffset/2 }
 
-// SetReady makes a waiting job ready to be claimed. If isBlocked is set, the job is instead kept from claims, because
-// an earlier job has the same order key. The row must have the columns that [OccurrenceRow.ReadyAt] needs.
+// SetReady marks a waiting job as due, so that a claim can lease it. Pass isBlocked if the job must still wait for an
+// earlier job with the same order key; claims then skip it. The row must have been read with the columns that
+// [OccurrenceRow.ReadyAt] needs.
 func (r *OccurrenceRow) SetReady(eventStore string, isBlocked bool) {
 	r.Phase = Ready
 	r.At = r.ReadyAt()
@@ -278,21 +284,22 @@ func IDOf(id string) (b [32]byte) {
 	return b
 }
 
-// A DueIndexEntry is a job's position in the index that claims scan for due jobs, plus the attempts that count against
-// its limit. A claim compares two entries to see whether the job has changed since the claim read the index.
+// A DueIndexEntry is a snapshot of a job's state, sort key and number of attempts. A claim takes one when it scans the
+// index of due jobs. It compares that with a later one, to see whether the job has changed since the scan.
 type DueIndexEntry struct {
 	Phase   Phase
 	at      int64
 	attempt int
 }
 
-// Entry returns the job's position in the index that claims scan for due jobs, with its counted attempts.
+// Entry returns a snapshot by which a claim detects that the job has changed. It has the job's state, its sort key, and
+// the number of its attempts that count against the attempt limit.
 func (r *OccurrenceRow) Entry() DueIndexEntry {
 	return DueIndexEntry{r.Phase, r.At, r.CountedAttempts()}
 }
 
-// IsInSlot reports whether the job is ready and is sorted under its limit key: the value, such as a customer, that a
-// shared limit counts separately. See [Slot].
+// IsInSlot reports whether the job is due and its sort key encodes a limit key. A limit key is a value, such as a
+// customer id, for which a limit is counted separately. See [Slot].
 func (e DueIndexEntry) IsInSlot() bool { return e.Phase == Ready && isSlot(e.at) }
 
 // QueueTrigger returns the primary key of the row with the settings of the job's kind in the job's queue.
@@ -321,19 +328,24 @@ func TimeOfNumber(number uint64) time.Time {
 // that few jobs have at a time. A new field here needs no migration, unlike a column of its own.
 type OccurrenceActs struct {
 	Retried, Cancelled occurrence.Act `json:",omitzero"`
-	KeyErased          bool           `json:",omitzero"` // the job was erased while it ran, so its order key is unknown
+	// KeyErased says that the job's order key was erased while the job ran. Claims must then assume that the job can
+	// have any order key.
+	KeyErased bool `json:",omitzero"`
 
-	// ClaimedAt is when a worker claimed the job, in Unix µs. It is stored only while the job is leased, but an older
-	// release leaves it behind in a completed job.
-	ClaimedAt       int64 `json:",omitzero"`
-	EarlierAttempts int   `json:",omitzero"` // the job's attempts before an operator last retried it
+	// ClaimedAt is when a worker claimed the job, in Unix µs. It is valid only while the job is leased. Older releases
+	// of this library don't clear it when the job completes.
+	ClaimedAt int64 `json:",omitzero"`
+	// EarlierAttempts is how many attempts the job had made when an operator last retried it.
+	EarlierAttempts int `json:",omitzero"`
 
-	HasPlaces bool `json:",omitzero"` // the running job holds a scarce slot of a shared concurrency limit
+	// HasPlaces says that the running job counts against a shared concurrency limit that had few free slots when the
+	// job was claimed. Other jobs may be waiting for its slot.
+	HasPlaces bool `json:",omitzero"`
 	IsVoided  bool `json:",omitzero"`
 
 	Uncounted int `json:",omitzero"` // how many attempts don't count against the attempt limit
-	// HeldSince is when the job was put on hold because the deployed code can't resume it. An older release leaves the
-	// value behind when the job ends.
+	// HeldSince is when the job was put on hold because the deployed code can't resume it. It is valid only while the
+	// job is waiting or leased. Older releases of this library don't clear it when the job ends.
 	HeldSince time.Time `json:",omitzero"`
 	WaitsFor  string    `json:",omitzero"`
 
@@ -342,13 +354,21 @@ type OccurrenceActs struct {
 	FailingSince time.Time      `json:",omitzero"`
 	Failures     failurelog.Log `json:",omitzero"`
 
-	FirstRecordedAt time.Time    `json:",omitzero"` // when the first of the jobs that this job replaces was enqueued
-	Wait            jobwait.Wait `json:",omitzero"` // what the job's last run has left it waiting for, such as a sleep
-	IsRequeued      bool         `json:",omitzero"` // the job waits because its handler has postponed it, or the like
-	IsStopped       bool         `json:",omitzero"` // a migration has quarantined the job, which can only be cancelled
+	// FirstRecordedAt is set if this job has replaced a waiting job with the same deduplication key. It is when the
+	// first job in that chain of replacements was enqueued.
+	FirstRecordedAt time.Time `json:",omitzero"`
+	// Wait is why the job is waiting after its last attempt, such as a sleep between two workflow steps.
+	Wait jobwait.Wait `json:",omitzero"`
+	// IsRequeued says that the job has run and went back to the queue, for example because its handler postponed it.
+	// Claims order it as if it was enqueued at its due time, so that it can't starve later jobs.
+	IsRequeued bool `json:",omitzero"`
+	// IsStopped says that a storage migration has marked the job as permanently failed. It can be cancelled, but not
+	// retried.
+	IsStopped bool `json:",omitzero"`
 
-	// Children counts the child workflows of a pruned workflow that are still stored. The parent's row can't be deleted
-	// before theirs. If neither Children nor HasNoChildren is set, the count is unknown.
+	// Children is how many child workflows of this job are still stored. It is set only once this job's payload has
+	// been deleted. The job's row can't be deleted before those of its children. If neither Children nor HasNoChildren
+	// is set, the count is unknown.
 	Children      int  `json:",omitzero"`
 	HasNoChildren bool `json:",omitzero"`
 }

@@ -12,8 +12,10 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// The primary key of a job is its queue's key and a sequence number, which follows the order of enqueuing. One index
-// has all that a claim needs to find due jobs: it is ordered by queue, job kind, state and the sort column "at".
+// The row types for queues and for the settings of their job kinds.
+//
+// A job's primary key is its queue's key plus a sequence number, which follows the order of enqueuing. A claim finds
+// due jobs in one index, ordered by queue, job kind, state and the sort column "at".
 type (
 	// A QueueRow maps a queue's name, its Scope, to the integer key by which jobs and other rows refer to the queue.
 	QueueRow struct {
@@ -26,27 +28,29 @@ type (
 		Queue   int64
 		Trigger string
 		occurrence.Settings
-		// Leases is an upper bound on the number of running jobs of this kind. A claim counts these jobs exactly when
-		// the bound nears the concurrency limit.
+		// Leases is an upper bound on the number of running jobs of this kind. When it nears the concurrency limit, a
+		// claim replaces it with an exact count.
 		Leases int
 
-		RateAt  time.Time // when the rate limit's token bucket is full again: see [queuerules.Bucket]
-		Defined string    // the job kind's options as a claim has last applied them, in JSON; see also [Overrides]
+		RateAt time.Time // when the rate limit's token bucket is full again: see [queuerules.Bucket]
+		// Defined has the options that the program defines for the job kind, in JSON. Claims keep it up to date. It
+		// also saves the program's values of limits that an operator has overridden: see [Overrides].
+		Defined string
 
-		// Turn is when a claim has last served this job kind in this queue while other queues waited, so that claims
-		// can serve queues round-robin. The time is encoded by [NumberAt]. It is only a hint.
+		// Turn lets claims take jobs from several queues round-robin. It is when a claim last leased jobs of this kind
+		// from this queue while other queues waited, encoded by [NumberAt]. It is only a hint.
 		Turn uint64
-		// KeyTurns encodes which limit keys (such as customers) claims have served last, so that they can serve these
-		// keys round-robin: see [KeyTurns]. It is only a hint.
+		// KeyTurns lets claims share the workers round-robin among limit keys, such as customer ids. It encodes the
+		// keys whose jobs were leased last: see [KeyTurns]. It is only a hint.
 		KeyTurns []byte
 
-		// Configured says in JSON which of this row's settings were configured for the tenant's queue itself. Package
-		// jobqueue reads and writes it.
+		// Configured says in JSON which of the job kind's settings were set for this tenant's queue. The other settings
+		// follow the program's defaults for all tenants. Package jobqueue reads and writes it.
 		Configured string
 	}
 )
 
-// The tables and common queries of queues.
+// The tables of queues and of their job kinds' settings, and the query that finds a queue by its name.
 var (
 	QueueTable = table.New("queues", func(r *QueueRow) []table.Column {
 		return []table.Column{
@@ -101,21 +105,20 @@ func (r QueueTriggerRow) In(p Phase) OccurrenceRow {
 	return OccurrenceRow{Queue: r.Queue, Item: ItemOf(r.Trigger), Phase: p}
 }
 
-// StoppingAt returns the search key that finds this kind's cancelled jobs whose leases have not ended by now, and which
-// may still be running.
+// StoppingAt returns the search key for the jobs of this kind that were cancelled but may still be running. These are
+// the cancelled jobs whose leases end after now.
 func (r QueueTriggerRow) StoppingAt(now time.Time) OccurrenceRow {
 	row := r.In(Cancelled)
 	row.At = now.UnixMicro()
 	return row
 }
 
-// IsUnlimited reports whether the job kind has no concurrency limit, so that claims need not count its leases. Claims
-// then store [occurrence.Unlimited] in Leases, which forces a count as soon as the kind has a limit again.
+// IsUnlimited reports whether the job kind has no concurrency limit. Claims don't count the running jobs of such a
+// kind. They set r.Leases to [occurrence.Unlimited] instead, which forces a count if a limit is set later.
 func (r QueueTriggerRow) IsUnlimited() bool { return r.LiveLeases == occurrence.Unlimited }
 
-// AreAttemptsUnlimited reports whether a job of this kind is retried without limit: see
-// [queuerules.AreAttemptsUnlimited]. Only a job with an order key can be, so the kind's stored options are decoded only
-// for such a job.
+// AreAttemptsUnlimited reports whether the job is retried however often it fails. That is possible only for a job with
+// an order key, so other jobs skip decoding the kind's options. [queuerules.AreAttemptsUnlimited] has the rule.
 func (r QueueTriggerRow) AreAttemptsUnlimited(job queuerules.Item) bool {
 	return job.OrderKey != "" && queuerules.AreAttemptsUnlimited(job, r.AttemptLimit, r.Definition())
 }
@@ -125,8 +128,8 @@ func (r QueueTriggerRow) Bucket() queuerules.Bucket {
 	return queuerules.Bucket{Limit: r.RateLimit, FullAt: r.RateAt}
 }
 
-// FormerDefaultConcurrency is the concurrency limit of a job kind whose stored options have none. Storage formats 1 to
-// 7 wrote such options.
+// FormerDefaultConcurrency is the concurrency limit to assume if a job kind's stored options don't state one. Options
+// written in storage formats 1 to 7 can lack the limit.
 const FormerDefaultConcurrency = 32
 
 // A storedDefinition is the JSON form of a job kind's options, an [occurrence.Definition]. It always includes
@@ -138,12 +141,13 @@ type storedDefinition struct {
 	GivesUp      bool                 `json:",omitzero"`
 }
 
-// Definition returns the job kind's options as a claim has last stored them in the column "defined". If they were
-// stored without a concurrency limit, it fills in [FormerDefaultConcurrency].
+// Definition returns the options that the program has defined for the job kind, decoded from the column "defined". If
+// the stored options lack a concurrency limit, it uses [FormerDefaultConcurrency].
 func (r QueueTriggerRow) Definition() (d occurrence.Definition) {
 	if defined := r.ProgramDefined(); defined != "" {
 		d.LiveLeases = FormerDefaultConcurrency
-		_ = json.Unmarshal([]byte(defined), &d) // the next claim replaces damaged JSON
+		// Ignore the error: the next claim overwrites damaged JSON with the program's options.
+		_ = json.Unmarshal([]byte(defined), &d)
 	}
 	return d
 }
@@ -154,18 +158,18 @@ func EncodeDefinition(d occurrence.Definition) string {
 	return string(text)
 }
 
-// Overrides says which limits of a job kind an operator has set. These limits hold until an operator changes them,
-// whatever the program sets in the kind's options or with ConfigureTrigger. Otherwise a rolling deployment would undo
-// them, because its claims apply the old and the new options alternately.
+// Overrides says whether an operator has overridden a job kind's concurrency limit (LiveLeases) and its rate limit. An
+// override lasts until an operator changes it. Neither the kind's options nor ConfigureTrigger replace it. Otherwise a
+// rolling deployment would undo it, because old and new processes store their options alternately.
 //
-// The operator's values are in the usual columns, so claims obey them without knowing of overrides.
+// The operator's values are in the ordinary limit columns, so claims obey them without knowing of overrides.
 type Overrides struct{ LiveLeases, RateLimit bool }
 
-// hiddenLimits keeps the program's own values of the limits that an operator has overridden. A field is nil if its
-// limit is not overridden.
+// hiddenLimits saves the limits that the program has set for a job kind, while an operator overrides them. A field is
+// nil if its limit is not overridden.
 //
-// These values are the last member of the JSON in the column "defined". In a stored row without that member, the
-// operator's values stay until the program changes them.
+// It is stored as the last member of the JSON object in the column "defined". If that member is missing, the operator's
+// limits stay only until the program changes them.
 type hiddenLimits struct {
 	LiveLeases *int                  `json:",omitzero"`
 	RateLimit  *occurrence.RateLimit `json:",omitzero"`
@@ -174,8 +178,8 @@ type hiddenLimits struct {
 const (
 	overrideKey = `"Override":`
 
-	// noDefinition is the JSON to which an operator's override is added if the job kind has no stored options. {} can't
-	// serve, because it means that the options are stored and all zero.
+	// noDefinition is a placeholder for a job kind without stored options. An operator's override is stored inside the
+	// options' JSON object, and so needs one. {} would not do, because it means that all options are zero.
 	noDefinition = `{"NoDefinition":true}`
 )
 
@@ -187,13 +191,15 @@ func (r QueueTriggerRow) Overrides() Overrides {
 
 func (r QueueTriggerRow) hiddenLimits() (hidden hiddenLimits) {
 	if _, value, ok := strings.Cut(r.Defined, overrideKey); ok {
-		_ = json.Unmarshal([]byte(strings.TrimSuffix(value, "}")), &hidden) // store verification reports bad JSON
+		// Ignore the error: damaged JSON is reported when the store is verified.
+		_ = json.Unmarshal([]byte(strings.TrimSuffix(value, "}")), &hidden)
 	}
 	return hidden
 }
 
-// ProgramDefined returns the JSON of the job kind's options as the program has defined them, without the member that an
-// operator's override has added. It cuts the text instead of decoding it, because every claim calls it.
+// ProgramDefined returns the options that the program has defined for the job kind, as JSON. It removes the "Override"
+// member, which is added while an operator overrides a limit. It cuts the text instead of decoding it, because every
+// claim calls it.
 func (r QueueTriggerRow) ProgramDefined() string {
 	members, _, isOverridden := strings.Cut(r.Defined, overrideKey)
 	if !isOverridden {
@@ -218,8 +224,9 @@ func (r QueueTriggerRow) WithoutOverrides() QueueTriggerRow {
 	return r
 }
 
-// WithOverrides returns the row with an operator's values in place of the limits that the parameter limits selects. It
-// saves the program's own values in Defined. r must have no overrides yet.
+// WithOverrides returns the row with an operator's limits in effect. limits says which limits to override, and values
+// has their new values. The replaced values are saved in Defined, so that they can be restored. r must have no
+// overrides yet.
 func (r QueueTriggerRow) WithOverrides(limits Overrides, values occurrence.Settings) QueueTriggerRow {
 	var hidden hiddenLimits
 	if limits.LiveLeases {

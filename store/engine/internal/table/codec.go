@@ -24,12 +24,13 @@ type codec struct {
 	fields  []field // the struct field that each column is bound to, in column order
 	rowSize uintptr
 
-	// last pools a *[]any with the value that each column had when it was last encoded. Rows often repeat a value, and
-	// reusing its interface value saves an allocation.
+	// last saves allocations when rows repeat a value. It pools slices (*[]any) with the most recently encoded value of
+	// each column. An equal value reuses that interface value instead of allocating a new one.
 	last sync.Pool
 }
 
-// newCodec returns the codec of a row type. row points to a sample row, whose fields the columns are bound to.
+// newCodec returns the codec that converts between a row struct and database values. row points to a sample of that
+// struct, and each of columns points to one of the sample's fields.
 func newCodec(row any, columns []Column) *codec {
 	sample := reflect.ValueOf(row)
 	c := &codec{rowSize: sample.Type().Elem().Size()}
@@ -53,8 +54,8 @@ func (c *codec) rowAt(rows rowSlice, i int) unsafe.Pointer {
 	return unsafe.Add(rows.first, uintptr(i)*c.rowSize)
 }
 
-// encode converts row structs to driver values, and appends them to the parameter to. It takes only the given columns.
-// An optional column whose field is zero stays nil.
+// encode converts row structs to driver values, and appends these to to.Values. columns has the positions of the
+// columns to encode. An optional column whose field is zero is encoded as nil.
 func (c *codec) encode(to *driver.Rows, columns []int, rows rowSlice) {
 	if rows.n == 0 {
 		return
@@ -158,8 +159,8 @@ func (f field) columnType() driver.Type {
 	return driver.Integer
 }
 
-// value returns the field's value in the form that the driver stores. last is the value that was encoded before: if the
-// two are equal, it returns last, which saves an allocation.
+// value returns this field of row as a driver value. last is the column's previously encoded value. If a string or an
+// integer equals last, value returns last itself, which saves an allocation.
 func (f field) value(row unsafe.Pointer, last any) any {
 	p := unsafe.Add(row, f.offset)
 	switch f.kind {
@@ -188,8 +189,8 @@ func (f field) value(row unsafe.Pointer, last any) any {
 	return n
 }
 
-// integer returns the stored form of a field whose column is a [driver.Integer]. Unsigned integers keep their bits, and
-// times become Unix microseconds.
+// integer returns this field of row as the int64 that its column stores. An unsigned integer keeps its bits, a bool
+// becomes 0 or 1, and a time becomes Unix microseconds.
 func (f field) integer(row unsafe.Pointer) int64 {
 	p := unsafe.Add(row, f.offset)
 	switch f.kind {
@@ -259,8 +260,8 @@ func (f field) isZero(row unsafe.Pointer) bool {
 	return f.integer(row) == 0
 }
 
-// decodeStrings decodes a JSON list of strings. It returns the list instead of decoding into the row, because then all
-// rows would escape to the heap.
+// decodeStrings decodes a JSON list of strings. It takes no pointer into a row, because passing one to json.Unmarshal
+// would make every decoded row escape to the heap.
 func decodeStrings(b []byte) (texts []string) {
 	_ = json.Unmarshal(b, &texts) // field.value has written this JSON, so it is valid
 	return texts

@@ -42,8 +42,8 @@ func (r *Read[R]) Add(row R) { (*read)(r).add(rowSlice{unsafe.Pointer(&row), 1})
 //go:noinline
 func (r *read) add(lookUps rowSlice) { r.query.codec.encode(&r.LookUps, r.query.given, lookUps) }
 
-// Expect adds a row to a read's results without querying the database. Use it to state a condition: the driver later
-// checks that the read really finds this row.
+// Expect declares that the read r should find row, as a condition for a later write. It only adds row to r's results,
+// and sends no query. The driver later checks that the database really has this row.
 func Expect[R any](r *Read[R], row R) {
 	r.Found.Width = len(r.Read.Shown())
 	r.query.codec.encode(&r.Found, r.Read.Shown(), oneRow(unsafe.Pointer(&row)))
@@ -71,7 +71,8 @@ func (r *Read[R]) Row(n int) (row R) {
 	return row
 }
 
-// LookUp returns a row's values in the columns that a query matches on, in their stored form.
+// LookUp returns the search key with which the query q would find row. The key has row's values in the columns that q
+// matches on, converted to driver values.
 func LookUp[R any](q *Query[R], row R) []any {
 	values := driver.Rows{Width: len(q.given)}
 	q.codec.encode(&values, q.given, oneRow(unsafe.Pointer(&row)))
@@ -84,8 +85,8 @@ func AtMost[R any](t *Table[R], column string, value any) driver.Bound {
 	return driver.Bound{Column: Positions(&t.Table, column)[0], Value: value}
 }
 
-// Purge prepares a delete of the rows that the read would find and that meet the conditions in bounds. After the driver
-// has run the delete, the read's results are the deleted rows.
+// Purge prepares a DELETE of the rows that the read r selects. bounds can restrict these rows further. After the driver
+// has run the delete, r's results are the deleted rows.
 func (r *Read[R]) Purge(bounds ...driver.Bound) driver.Purge {
 	return driver.Purge{Read: &r.Read, AtMost: bounds}
 }
@@ -102,8 +103,8 @@ type write struct {
 	given []int // the positions of the columns that each row supplies: see [driver.Change.Given]
 }
 
-// A writer describes a table's insert, upsert and delete. Each is declared once, so that drivers can cache its
-// statement.
+// A writer holds the definitions of a table's insert, upsert and delete statements. They are created once for each
+// table, so that drivers can cache the statements.
 type writer struct {
 	codec                  *codec
 	inserts, puts, deletes driver.Change
@@ -118,8 +119,8 @@ func newWriter(t *driver.Table, codec *codec) writer {
 	}
 }
 
-// start builds a write that applies the change c to rows; more rows can be added later. It returns a value and not a
-// pointer, so that the write can stay on the caller's stack.
+// start returns a new write of the given rows; more can be added later. c says whether it inserts, upserts, updates or
+// deletes them. The write is returned by value, so that it can stay on the caller's stack.
 //
 //go:noinline
 func (t *writer) start(c *driver.Change, rows rowSlice) write {

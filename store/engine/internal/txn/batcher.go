@@ -71,8 +71,8 @@ type Batcher[R Request] struct {
 	// rows caches the rows that batches have read and written on a database server, to save later reads. Rows are added
 	// only after the commit.
 	rows *RowCache
-	// busyTimeout limits how long a request waits for its batch to start. It separately limits the wait behind other
-	// requests that are blocked on the same row. The driver limits its own waits.
+	// busyTimeout is how long a request may wait for its batch to start. A request that is blocked by a row lock may
+	// wait that long again behind other requests for the same row. Waits inside the driver have their own limits.
 	busyTimeout time.Duration
 	// isRemote says that transactions go to a database server. It is false if the batcher works inside a caller's open
 	// transaction, whatever the database.
@@ -81,8 +81,8 @@ type Batcher[R Request] struct {
 	// only if isRemote is set.
 	isOptimistic bool
 
-	// queue holds the requests that wait for the next batch. It is nil exactly if db is a caller's open transaction.
-	// Then each request runs alone, and the fields below are unused.
+	// queue holds the requests that wait for the next batch. It is nil if db is a caller's open transaction. In that
+	// case requests are not batched, and the fields below are unused.
 	queue *group.Queue[R]
 	// urgent is a second queue for requests such as lease renewals, because a batch of the ordinary queue can wait long
 	// for a connection. It is nil until the first such request comes, and is never replaced.
@@ -90,17 +90,17 @@ type Batcher[R Request] struct {
 	// partitions has separate request queues for each partition of a sharded database, which replace queue and urgent.
 	// It is nil for other databases.
 	partitions *partitionQueues[R]
-	// blocked has an in-process lock for each [Request.LockName]. A request that could not get a row lock in its batch
-	// runs alone, and holds the in-process lock meanwhile. So all requests that are blocked on one row use only one
-	// connection.
+	// blocked makes the requests that wait for the same row lock run one at a time, so that they use only one
+	// connection. It has an in-process lock for each [Request.LockName]. A request holds that lock while it is retried
+	// outside its batch.
 	blocked turns.Turns
 }
 
-// An Executor runs requests with group commit: it is a [Batcher] without its type parameter. Give it only requests of
-// the batcher's type.
+// An Executor runs requests with group commit. It is the non-generic interface of a [Batcher], and accepts only
+// requests of that batcher's type.
 //
-// The engine's feature packages, such as jobs, keep their batcher in a field of this type. With a generic field, every
-// user package that can reach the field would compile the batcher and its tables again: see package table.
+// Packages such as jobs keep their batcher in a field of this type, to save compile time. A generic field would make
+// each user package that can reach it compile the batcher and its tables again: see package table.
 type Executor interface {
 	Execute(ctx context.Context, r Request) error
 	ExecuteAlone(ctx context.Context, r Request) error
@@ -111,7 +111,7 @@ type Executor interface {
 type Request interface {
 	group.Member
 
-	// Writes reports whether the request changes any row, according to its latest run.
+	// Writes reports whether the request changed any row the last time that it was executed.
 	Writes() bool
 	// LockName names the row that the request locks, such as a job's. Requests with the same name wait for the same
 	// database lock.
@@ -128,7 +128,7 @@ type Outcome struct {
 	Err       error
 }
 
-// Writes reports whether the request changes any row, according to its latest run.
+// Writes reports whether the request changed any row the last time that it was executed.
 func (o *Outcome) Writes() bool { return o.HasWrites }
 
 // Verdict returns the request's refusal or error, or nil if it has succeeded. It implements [group.Member].
@@ -142,7 +142,8 @@ func (o *Outcome) Fail(err error) { o.Err = err }
 // function can be called again for the same requests, so it must set every result anew.
 type ExecuteFunc[R Request] func(ctx context.Context, tx driver.Tx, batch []R) error
 
-// NewBatcher returns a batcher, which does group commit, whose transactions always read their rows before they write.
+// NewBatcher returns a [Batcher], which runs concurrent requests together in one transaction by calling execute. Unlike
+// with [NewOptimisticBatcher], each transaction reads its rows before it writes.
 func NewBatcher[R Request](h *Handle, execute ExecuteFunc[R]) *Batcher[R] {
 	b := &Batcher[R]{db: h.DB, rows: h.Rows, execute: execute}
 	if h.Joined {
@@ -160,8 +161,9 @@ func NewBatcher[R Request](h *Handle, execute ExecuteFunc[R]) *Batcher[R] {
 	return b
 }
 
-// NewOptimisticBatcher returns a batcher that first tries to skip the read: it writes on the condition that its cached
-// rows are unchanged. That needs a driver with conditional writes, a [driver.Guesser].
+// NewOptimisticBatcher returns a [Batcher] that saves a round trip by using cached rows instead of reading them. The
+// write succeeds only if these rows are unchanged; otherwise the batch runs again with a read. The driver must support
+// conditional writes: see [driver.Guesser].
 func NewOptimisticBatcher[R Request](h *Handle, execute ExecuteFunc[R]) *Batcher[R] {
 	b := NewBatcher(h, execute)
 	b.isOptimistic = true
@@ -175,9 +177,10 @@ func (b *Batcher[R]) IsRemote() bool { return b.isRemote }
 // that the request needs. [Batcher.Execute] handles this error, and never returns it.
 var errRunAlone = errors.New("engine: the request must be carried out alone")
 
-// Execute runs a request in the next shared transaction, and returns the request's own error, or nil, after the commit.
-// If ctx ends first, that transaction may still use the request, so the caller must not read the request after an
-// error.
+// Execute runs a request in the next shared transaction, and waits for the commit. It returns the request's own error,
+// or nil.
+//
+// After an error, the caller must not read the request. If ctx has ended early, the transaction may still be using it.
 func (b *Batcher[R]) Execute(ctx context.Context, request Request) error {
 	r := request.(R)
 	if err := b.db.Writable(ctx); err != nil {
@@ -224,14 +227,14 @@ func (b *Batcher[R]) executeInBatch(ctx context.Context, r R) error {
 	return b.executeInQueue(ctx, queue, r)
 }
 
-// executeInQueue adds a request to a queue of waiting requests, and returns the request's own error after its
-// transaction. If this goroutine is chosen as the leader, it runs that transaction for all waiting requests.
+// executeInQueue adds r to queue, waits until a shared transaction has run r, and returns r's own error. One of the
+// waiting goroutines, possibly this one, runs that transaction for all.
 func (b *Batcher[R]) executeInQueue(ctx context.Context, queue *group.Queue[R], r R) error {
 	return queue.Do(ctx, r, b.busyTimeout, func(ctx context.Context, r R) { b.flush(ctx, queue, r) })
 }
 
-// queueFor returns the queue in which a request waits for its batch: the urgent one if ctx is marked as urgent, as for
-// a lease renewal, and otherwise the ordinary one. It is for databases that are not sharded.
+// queueFor returns the in-memory queue in which a request waits for its transaction. Urgent requests, such as lease
+// renewals, are marked in ctx and have a separate queue. Sharded databases don't use queueFor.
 func (b *Batcher[R]) queueFor(ctx context.Context) *group.Queue[R] {
 	if !runner.IsUrgent(ctx) {
 		return b.queue
@@ -244,8 +247,8 @@ func (b *Batcher[R]) queueFor(ctx context.Context) *group.Queue[R] {
 	return b.urgent.Load()
 }
 
-// flush runs one group commit: it begins a transaction, takes the waiting requests from queue, commits, and wakes their
-// callers. own is the calling goroutine's request, which fails alone if no transaction can begin.
+// flush runs the requests that wait in queue in one transaction, and then wakes their callers. own is the calling
+// goroutine's request. If no transaction can begin, only own fails, and the other requests keep waiting.
 func (b *Batcher[R]) flush(ctx context.Context, queue *group.Queue[R], own R) {
 	var batch []R
 	var takenAt time.Time
@@ -282,7 +285,8 @@ func (b *Batcher[R]) finish(ctx context.Context, batch []R, takenAt time.Time, e
 		failAll(batch, err)
 	case isBlocked && needOneLock(batch):
 		failAll(batch, errRunAlone)
-	case isBlocked && time.Since(takenAt) > b.busyTimeout/2: // more splitting could let the waiting requests time out
+	// Stop splitting the batch to find its blocked requests, or the requests queued behind it could time out.
+	case isBlocked && time.Since(takenAt) > b.busyTimeout/2:
 		failAll(batch, errRunAlone)
 	case isBlocked:
 		b.retryParts(ctx, takenAt, splitByLock(batch))
@@ -316,7 +320,8 @@ func splitByLock[R Request](batch []R) [2][]R {
 	for cut > 0 && !isBoundary(cut) {
 		cut--
 	}
-	for !isBoundary(cut) { // the requests for the first lock reach past the middle, so cut after them
+	// If all requests up to the middle lock the same row, cut after the last request for that row.
+	for !isBoundary(cut) {
 		cut++
 	}
 	return [2][]R{sorted[:cut], sorted[cut:]}
@@ -365,9 +370,9 @@ func (b *Batcher[R]) transact(ctx context.Context, wait lockWait, take func() []
 	return err
 }
 
-// tryOptimistic runs a batch against cached rows instead of reading, and writes on the condition that the stored rows
-// still equal the cached ones. It returns these rows as the batch leaves them. If done is false and err is nil, nothing
-// was written, and the batch must run again with real reads.
+// tryOptimistic tries to run a batch without reading, by using cached rows. Its writes take effect only if the stored
+// rows still equal the cached ones. On success, it returns the updated rows for the cache. If done is false and err is
+// nil, nothing was written, and the batch must run again with real reads.
 func (b *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, isLoose bool, batch []R) (_ []CachedRow, done bool, err error) {
 	optimistic := &optimisticTx{Tx: tx, known: b.rows, isLoose: isLoose}
 	tracked := &trackingTx{Tx: optimistic}
@@ -375,7 +380,9 @@ func (b *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, isLoo
 		return nil, false, nil
 	}
 	for _, r := range batch {
-		if !r.Writes() { // no write would verify the cached rows, so a refusal or a duplicate needs a real read
+		// Give up if a request writes nothing, such as a refused or duplicate one. Only a write verifies the cached
+		// rows, so that request's result could rest on stale data.
+		if !r.Writes() {
 			return nil, false, nil
 		}
 	}
@@ -397,11 +404,14 @@ func failAll[R Request](batch []R, err error) {
 		switch {
 		case !isUnknown:
 			r.Fail(err)
-		// A request that writes has an unknown outcome. So has a duplicate, if the commit that it repeats is not known
-		// to be durable.
+		// The commit may or may not have succeeded, so a request that writes has an unknown outcome. A duplicate
+		// request gets an unknown outcome too if the standby has not confirmed the commit, because a failover could
+		// still lose the original.
 		case r.Writes(), errors.Is(err, runner.ErrUnconfirmed):
 			r.Fail(r.UnknownOutcome(unknown.Err))
-		default: // the request writes nothing, but its result may depend on another request's uncertain write
+		// This request wrote nothing, so it is safe to retry. Its result is not returned, because that may depend on
+		// another request's write, which may not have been committed.
+		default:
 			r.Fail(&store.UnavailableError{Reason: "the transaction that it was decided in may not have been committed", Err: unknown.Err})
 		}
 	}

@@ -12,9 +12,10 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A CachedRow is a row for the [RowCache], with the query that finds it. Only parent rows are cached, from which
-// requests find their other rows: those of queues, stateful entities (owners), event stores, event sequences and their
-// readers (observers).
+// A CachedRow is a database row to put in the [RowCache], together with the query that finds it.
+//
+// Only parent rows are cached, whose keys a request needs to find its other rows. They are the rows of queues, stateful
+// entities (owners), event stores, event sequences and event readers (observers).
 type CachedRow struct {
 	Query *driver.Query
 	Row   []any
@@ -50,17 +51,21 @@ type cacheEntry struct {
 type trust uint8
 
 const (
-	trusted     trust = iota // the next write may use the cached row instead of reading it
-	guessFailed              // a write based on the cached row has failed, and its retry has not read the row yet
-	doubted                  // writes read the row first, until one finds that the cached copy was current
+	trusted trust = iota // the next write may use the cached row instead of reading it
+	// guessFailed means that a write based on the cached row has just failed. The retry must read the row, and then
+	// sets the state to doubted.
+	guessFailed
+	// doubted means that writes must read the row instead of using the cached copy. It lasts until such a read matches
+	// the cached copy.
+	doubted
 )
 
 // Child returns a row cache for a user's transaction. Look-ups in the child fall back to r, but the child's own rows,
 // which may be uncommitted, reach r only through [RowCache.Publish].
 func (r *RowCache) Child() *RowCache { return &RowCache{parent: r} }
 
-// Publish copies the rows of one query from a transaction's cache to the store's. Call it after the transaction has
-// committed.
+// Publish copies rows from r, the cache of a user's transaction, to the store's shared cache. It copies only the rows
+// that are cached under the index of the query q. Call it after the transaction has committed.
 func (r *RowCache) Publish(q *driver.Query) {
 	along := lookUpKey(q).along
 	r.mu.Lock()
@@ -77,11 +82,12 @@ const maxCachedRows = 20_000
 
 // A cacheKey identifies a cached row by a unique index and the row's values in that index.
 type cacheKey struct {
-	along  any // the unique index, or the table if the row is found by its primary key
+	// along is the unique index that values refers to. For a look-up by primary key, it is the table instead.
+	along  any
 	values string
 }
 
-// lookUpKey returns the cache key for values of a query's index columns.
+// lookUpKey returns the cache key of the row that q finds for the given values of its index columns.
 func lookUpKey(q *driver.Query, values ...any) cacheKey {
 	b := make([]byte, 0, 64)
 	for _, v := range values {
@@ -100,7 +106,8 @@ func lookUpKey(q *driver.Query, values ...any) cacheKey {
 	return cacheKey{q.Table, string(b)}
 }
 
-// rowKey returns the cache key of a whole row.
+// rowKey returns the key under which a row is cached: its values in the columns of q's index. row must have the table's
+// columns in their declared order.
 func rowKey(q *driver.Query, row []any) cacheKey {
 	values := make([]any, 0, 8)
 	for _, c := range q.Order() {
@@ -121,8 +128,8 @@ func (r *RowCache) get(at cacheKey) cacheEntry {
 	return entry
 }
 
-// put caches a row, without changing whether writes may use it instead of reading. It empties a full cache first. The
-// caller holds r.mu.
+// put stores a row in the cache. The entry keeps its trust, which says whether writes may use it instead of reading. If
+// the cache is full, put empties it first. The caller must hold r.mu.
 func (r *RowCache) put(at cacheKey, row []any) {
 	if r.known == nil || len(r.known) > maxCachedRows {
 		r.known = map[cacheKey]cacheEntry{}
@@ -152,17 +159,17 @@ func (r *RowCache) distrust(same []cacheKey) {
 	}
 }
 
-// updateTrust compares a cached row with the one just read from the database. If writes had stopped relying on the
-// cached copy and it proves current, they may skip their read again. row has only the columns that such a conditional
-// write compares.
+// updateTrust decides whether writes may again use a row's cached copy instead of reading, after such a write has
+// failed. They may once a fresh read matches the cached copy. row is that fresh read, cut to the columns that a
+// conditional write compares.
 func (r *RowCache) updateTrust(q *driver.Query, row []any) {
 	at := rowKey(q, row)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	entry := r.known[at]
 	switch {
-	// The first read after a failed optimistic write never restores trust, even if the row is unchanged: a duplicate id
-	// also fails such a write, and more duplicates may follow.
+	// A write based on the cached row has just failed. Keep reading before writes, even if this read finds the row
+	// unchanged: the cause may have been a duplicate id, and more duplicates may follow.
 	case entry.trust == guessFailed:
 		entry.trust = doubted
 	case entry.trust == doubted && reflect.DeepEqual(entry.row[:len(row)], row):
@@ -194,10 +201,11 @@ func (c Recalled) Key() (key int64, ok bool) {
 	return c.row[0].(int64), true
 }
 
-// Refresh caches a row that was read from the database after the cache look-up c, and returns c with that row.
+// Refresh updates the cache with a row that was read from the database after the cache look-up c. It returns c with the
+// new row.
 //
-// The read held no lock. So if another goroutine has replaced the cached row meanwhile, that row stays: it can come
-// from a later commit.
+// If another goroutine has updated the cache entry since that look-up, the entry is left alone. The read took no lock,
+// so the other goroutine's row may be newer.
 func (c Recalled) Refresh(row []any) Recalled {
 	c.cache.mu.Lock()
 	defer c.cache.mu.Unlock()
@@ -215,8 +223,9 @@ func RecallKey[R any](r *RowCache, q *table.Query[R], lookUp R) (key int64, ok b
 	return Recall(r, q, lookUp).Key()
 }
 
-// RecallOwner returns the cached row of an owner (a stateful entity, such as an order), or the zero row. Don't use the
-// row's columns that schedule outbox delivery, because outbox relays change them without updating the cache.
+// RecallOwner returns the cached row of an owner (a stateful entity, such as an order), or the zero row if none is
+// cached. Don't use the columns that schedule the owner's outbox messages: they can be stale, because delivering
+// messages changes them without updating the cache.
 func RecallOwner(r *RowCache, id string) (schema.OwnerRow, Recalled) {
 	cached := Recall(r, schema.LockOwner, schema.OwnerRow{ID: id})
 	if cached.row == nil {
@@ -226,8 +235,9 @@ func RecallOwner(r *RowCache, id string) (schema.OwnerRow, Recalled) {
 	return table.Typed(schema.OwnerTable, driver.Read{Query: &schema.LockOwner.Query, Found: found}).Row(0), cached
 }
 
-// RememberLaterOwners caches each row of an owner (a stateful entity, such as an order) that a read has found, if the
-// row is newer than the cached one by its Position. The read must have found whole rows, and need not have locked them.
+// RememberLaterOwners updates the cache with the owners (stateful entities, such as orders) that a read has found. It
+// caches an owner only if its Position, which grows with its history, is higher than the cached one. The read must
+// select all columns, and need not lock the rows.
 func RememberLaterOwners(r *RowCache, read *table.Read[schema.OwnerRow]) {
 	for i, owner := range read.Rows() {
 		if known, cached := RecallOwner(r, owner.ID); known.Position < owner.Position {
@@ -260,10 +270,13 @@ type trackingTx struct {
 	cached []CachedRow
 	byKey  map[primaryKey]int // the index in cached of each collected row
 
-	// guessedFrom is the cache that each read is compared with, to decide whether later writes may skip their read
-	// again. It is nil unless the batcher is one that tries such optimistic writes.
+	// guessedFrom is the row cache from which optimistic writes take their rows instead of reading. Each row that this
+	// transaction reads is compared with it, to learn whether the cached copy can be trusted again. It is nil if the
+	// batcher makes no optimistic writes.
 	guessedFrom *RowCache
-	isLoose     bool // optimistic writes ignore the columns that outbox relays change: see [comparedColumns]
+	// isLoose says that comparing a cached row with the stored one ignores the columns that outbox delivery changes:
+	// see [comparedColumns].
+	isLoose bool
 }
 
 // A primaryKey identifies a row of a table whose key has one column.
@@ -306,20 +319,24 @@ func (t *trackingTx) Write(ctx context.Context, writes ...driver.Write) error {
 		for _, q := range cachedQueries {
 			if q.Table == w.Table {
 				t.written(q, w)
-				break // the cached queries of a table use the same index
+				// Apply the write once: all cached queries of a table use the same index, and so share their cache
+				// entries.
+				break
 			}
 		}
 	}
 	return t.Tx.Write(ctx, writes...)
 }
 
-// written applies a write to the row copies that will be cached after the commit. An update of a row without such a
-// copy is ignored.
+// written applies the write w to the rows that this transaction has collected for the cache. Inserted rows are added.
+// An update is ignored if its row was not collected.
 func (t *trackingTx) written(q *driver.Query, w driver.Write) {
 	for i := range w.Len() {
 		given := w.Row(i)
 		if w.Kind != driver.Update {
-			t.add(q, given) // an insert or an upsert: rows of the cached tables are never deleted by key
+			// The write is an insert or an upsert, so it has the whole row. It can't be a delete, because rows of the
+			// cached tables are never deleted by key.
+			t.add(q, given)
 			continue
 		}
 		if at, ok := t.byKey[primaryKey{w.Table, given[0]}]; ok {

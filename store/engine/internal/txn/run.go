@@ -12,8 +12,8 @@ import (
 	"github.com/countersign/countersign/store/internal/contended"
 )
 
-// Run runs body in a transaction that no other request shares. If it is not known whether the commit has succeeded, Run
-// passes the cause to the function unknown, and returns that function's error.
+// Run runs body in a transaction that no other request shares. If the commit's outcome is unknown, Run calls the
+// callback unknown with the cause, and returns the callback's error.
 func Run(ctx context.Context, db driver.Driver, body func(ctx context.Context, tx driver.Tx) error, unknown func(err error) error) error {
 	if err := db.Writable(ctx); err != nil {
 		return err
@@ -25,9 +25,11 @@ func Run(ctx context.Context, db driver.Driver, body func(ctx context.Context, t
 	return err
 }
 
-// RunContended is [Run] for a body that locks rows which other processes need, such as a job kind's. If the database
-// server supports it, the server aborts the transaction when this process sends nothing for a second. Each retry gets
-// twice the time, up to a minute, in case the process is only slow.
+// RunContended runs body in a transaction like [Run], but keeps a stalled process from holding its row locks for long.
+// Use it if other processes need the locked rows, such as a job kind's settings.
+//
+// A database server that supports it aborts the transaction if this process sends nothing for a second. Each retry
+// doubles that time, up to a minute, in case the process is only slow.
 func RunContended(ctx context.Context, db driver.Driver, body func(ctx context.Context, tx driver.Tx) error, unknown func(err error) error) error {
 	idleLimit := time.Second
 	return Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
@@ -39,8 +41,8 @@ func RunContended(ctx context.Context, db driver.Driver, body func(ctx context.C
 	}, unknown)
 }
 
-// CheckCall returns the error with which a store's method must fail before it does any work: err, which comes from
-// validating the request, or else the error for a closed store or a nil context.
+// CheckCall makes the checks that every store method starts with. It returns err, the result of validating the request,
+// if that is not nil. Otherwise it returns an error if the store is closed or ctx is nil.
 func CheckCall(ctx context.Context, closed bool, err error) error {
 	switch {
 	case err != nil:
@@ -63,20 +65,21 @@ func CheckIDs(ids []string) error {
 	return nil
 }
 
-// DefinitionAttempts is how many times a request is validated and sent before it fails because the schemas of its event
-// types or job kinds keep changing.
+// DefinitionAttempts is the maximum number of tries for a request whose payload schema changes between validation and
+// write. Each try validates the request's jobs or events against the newest schema.
 const DefinitionAttempts = 10
 
-// A watchedDriver wraps a driver to explain one failure: a later release has migrated the tables while this process
-// runs, and this release can't use them any more. Such a migration renames the tables, so every statement fails, and
-// nothing is written.
+// A watchedDriver wraps a driver to give a clear error when a newer release of this library has migrated the database
+// under this running process. A migration that this release can't work with renames the tables. Every statement then
+// fails, and nothing is written.
 type watchedDriver struct {
 	driver.Driver
 	newer func(context.Context) error
 }
 
-// WatchSchema wraps db so that an error about unusable tables says if a later release has migrated them. newer checks
-// the database for such a migration, and returns the error to report instead. If newer is nil, WatchSchema returns db.
+// WatchSchema wraps db so that its errors say when a newer release of this library has migrated the database. After a
+// statement finds the tables unusable, newer is called to check for such a migration. If newer returns an error, that
+// one is reported instead. If newer is nil, WatchSchema returns db.
 func WatchSchema(db driver.Driver, newer func(context.Context) error) driver.Driver {
 	if newer == nil {
 		return db
@@ -90,7 +93,8 @@ func (d watchedDriver) explain(ctx context.Context, err error) error {
 	if _, unusable := errors.AsType[*store.UnusableError](err); !unusable {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Second) // limit the schema check: all connections can be in use
+	// Limit the check for a newer schema to a second, because it may have to wait for a free connection.
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	if newer := d.newer(ctx); newer != nil {
 		return newer
@@ -98,18 +102,20 @@ func (d watchedDriver) explain(ctx context.Context, err error) error {
 	return err
 }
 
-// Read implements [driver.Reader]. If it fails because a later release has migrated the tables, its error says so.
+// Read runs the reads on the wrapped driver. If they fail because a newer release of this library has migrated the
+// tables, the error says so.
 func (d watchedDriver) Read(ctx context.Context, reads ...*driver.Read) error {
 	return d.explain(ctx, d.Driver.Read(ctx, reads...))
 }
 
-// Transact implements [driver.Driver]. If it fails because a later release has migrated the tables, its error says so.
+// Transact runs body in a transaction of the wrapped driver. If it fails because a newer release of this library has
+// migrated the tables, the error says so.
 func (d watchedDriver) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
 	return d.explain(ctx, d.Driver.Transact(ctx, body))
 }
 
-// UnaskedRow returns the error for a query that has returned a row whose name it did not ask for. That happens if the
-// database compares texts with a collation instead of byte by byte.
+// UnaskedRow returns the error for a look-up that has returned a row with another text key than it asked for. name is
+// that row's key. This happens if the database compares texts with a collation instead of byte by byte.
 func UnaskedRow(read *driver.Read, name string) error {
 	return &store.UnusableError{Reason: fmt.Sprintf(
 		"the driver has found %.80q in table %s when it was asked for another name: names must be compared byte by byte, without a collation",

@@ -24,7 +24,8 @@ import (
 type Signals struct {
 	mu      sync.Mutex
 	waiting map[string]*signal
-	wakes   map[string]uint64 // how often each notification has fired; only those passed to CountWakes are counted
+	// wakes counts how often each notification has fired. It has only the names that were passed to CountWakes.
+	wakes map[string]uint64
 }
 
 // A signal is the wake-up channel that all goroutines share which wait for the same notification.
@@ -118,16 +119,16 @@ func (n *Notices) Take() map[string]bool {
 	return set
 }
 
-// IdlePause is how long an idle worker waits between two polls for jobs if no notification wakes it. Even with its
-// polls for due schedules, the worker then queries the database at most once a second.
+// IdlePause is how long an idle worker waits between two polls for jobs, unless a notification wakes it. It is a little
+// over a second, so that these polls and those for due schedules together make at most one query a second.
 const IdlePause = 1100 * time.Millisecond
 
 // nothingNew is the text of the error for a wait whose context ends before anything was found.
 const nothingNew = "store: nothing new has come while the call was waiting"
 
-// UntilFound calls poll until poll finds something or fails, or until wait has passed. Between two calls it sleeps
-// until the notification named by notice arrives, or the poll interval ends. poll also returns the time until more work
-// is due, which limits that sleep.
+// UntilFound calls poll repeatedly until poll returns results or an error, or until the duration wait has passed.
+// Between two calls, it sleeps for the poll interval. The notification named notice ends that sleep early. So does the
+// duration that poll returns, which is the time until more work is due.
 func UntilFound[T any](ctx context.Context, db driver.Driver, s *Shared, notice string, wait time.Duration, poll func() ([]T, time.Duration, error)) ([]T, error) {
 	deadline := time.Now().Add(wait)
 	polls := runner.Wait{Pending: nothingNew}
@@ -152,10 +153,12 @@ func UntilFound[T any](ctx context.Context, db driver.Driver, s *Shared, notice 
 	}
 }
 
-// InTurn calls poll while it holds the in-process lock with the given name. Otherwise many workers or outbox relays
-// would poll for the same work, and run into each other's row locks. It returns nothing if the lock stays taken for all
-// of wait. If wait is not positive, or joined says that the caller is in a user's transaction, it polls without the
-// lock.
+// InTurn calls poll while it holds the named in-process lock, so that goroutines poll for the same work one at a time.
+// Otherwise they would run into each other's row locks. If it can't get the lock within wait, it returns no results and
+// no error.
+//
+// It skips the lock if wait is not positive, or if joined is set, which means that the caller is in a user's
+// transaction.
 func InTurn[T any](ctx context.Context, s *Shared, name string, wait time.Duration, joined bool, poll func() ([]T, time.Duration, error)) ([]T, time.Duration, error) {
 	if wait > 0 && !joined {
 		unlock, err := s.Claims.Lock(ctx, name, wait)
@@ -216,20 +219,20 @@ func (s *Shared) Heard(notice string) {
 // never delayed.
 const WorkNotice = "queue\x1f"
 
-// minCooldown and maxCooldown bound the random time for which further notifications of new work are delayed, after one
-// from another process has woken the workers.
+// minCooldown and maxCooldown bound the random pause between two wake-ups of this process's workers by other processes'
+// notifications of new work.
 const minCooldown, maxCooldown = 50 * time.Millisecond, 150 * time.Millisecond
 
-// cooldowns throttles how often other processes' notifications of new work wake this process's workers. For each
-// notification name, it holds the running period in which further wake-ups are delayed. It is safe for concurrent use,
-// and the zero value is ready to use.
+// cooldowns limits how often other processes' notifications of new work wake this process's workers. After each
+// wake-up, it delays the next one with the same notification name for a short time. It is safe for concurrent use, and
+// the zero value is ready to use.
 type cooldowns struct {
 	mu       sync.Mutex
 	byNotice map[string]*cooldown
 }
 
-// A cooldown is one period in which a repeated notification of new work wakes no worker. hasHeard says that the
-// notification has arrived during the period, so the workers must be woken at its end.
+// A cooldown is a short period after a wake-up of the workers, during which the same notification does not wake them
+// again. hasHeard says that it has arrived again, so the workers must be woken when the period ends.
 type cooldown struct{ hasHeard bool }
 
 // hear wakes the listeners of a notification, and starts a cooldown: a short period that delays further wake-ups. If a
@@ -251,8 +254,8 @@ func (all *cooldowns) hear(signals *Signals, notice string) {
 	})
 }
 
-// end ends the period in which a notification's wake-ups are delayed, and reports whether the notification has arrived
-// meanwhile. If c is not nil, it does nothing unless c is still the running period.
+// end ends a notification's cooldown, the period in which it wakes no listeners. It reports whether the notification
+// arrived during that period. If c is not nil, only the cooldown c is ended, and a newer one keeps running.
 func (all *cooldowns) end(notice string, c *cooldown) (hasHeard bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -264,8 +267,8 @@ func (all *cooldowns) end(notice string, c *cooldown) (hasHeard bool) {
 	return current.hasHeard
 }
 
-// FoundWork stops throttling a notification of new work, and delivers a wake-up that was being delayed. Call it when a
-// poll has found work, so that a worker without competitors starts each job at once.
+// FoundWork ends the current delay of wake-ups for a notification of new work. If a wake-up was held back, it happens
+// now. Call it when a poll has found work, so that a process that has the queue to itself starts each job at once.
 func (s *Shared) FoundWork(notice string) {
 	if s.cooldowns.end(notice, nil) {
 		s.Signals.Wake(notice)
