@@ -63,9 +63,9 @@ func (s *Store) acquirePrimary(ctx context.Context, source func(context.Context)
 	return conn, nil
 }
 
-// acquireAnswering takes a connection from the store's pool, and steers later calls away from a server that has stopped
-// answering. If a timeout shows that idle connections hang, it resets the pools. If new connections hang, later calls
-// use a temporary second pool until those connection attempts have ended.
+// acquireAnswering takes a connection from the store's pool. If that times out because the server has stopped
+// answering, it helps later calls to reach another server. It drops the idle connections. If attempts to connect hang
+// too, later calls use a temporary second pool until those attempts have ended.
 func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
 	f := &s.shared.failover
 	if f.isDetouring.Load() {
@@ -84,8 +84,8 @@ func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
 		return conn, err
 	}
 	stat := s.pool.Stat()
-	// The wait timed out although the pool has idle connections, so its ping of one must have hung. Drop them all,
-	// because the others lead to the same silent server.
+	// The pool pings an idle connection before handing it out. A timeout despite idle connections means that this ping
+	// has hung. Drop all idle connections, because they lead to the same unresponsive server.
 	if stat.IdleConns() > 0 {
 		s.leaveServer()
 	}
@@ -159,8 +159,8 @@ func (s *Store) release(conn *pgxpool.Conn) {
 	}
 }
 
-// overflowPause is how long the overflow connection, an extra one outside the pool for one long transaction, stays
-// unused after an attempt to open it has failed.
+// overflowPause is how long the store waits before it tries again to open the overflow connection, after a failure.
+// That is one extra connection outside the pool, for a transaction that runs a user's code or waits for a lock.
 const overflowPause = time.Second
 
 // acquireLong takes a connection for a long transaction, one that runs a user's code or waits for a lock. It first

@@ -39,7 +39,8 @@ import (
 // itself, so the embedded pgx.Tx has begun no transaction, and only forwards statements to the connection. It is
 // embedded so that bodyTx inherits any method that pgx adds to the interface.
 type bodyTx struct {
-	pgx.Tx          // never committed or rolled back, so that every InTx on the connection can reuse it
+	// The embedded Tx forwards statements to the connection. It is never closed, so later InTx calls can reuse it.
+	pgx.Tx
 	ended  pgx.Tx   // fails each call with pgx.ErrTxClosed; for calls that must not reach the server
 	tx     *Tx      // the Tx through which the library works in the same transaction
 	nested []pgx.Tx // the pgx handle for savepoints and large objects, once the callback has needed one
@@ -50,9 +51,9 @@ type bodyTx struct {
 // noTransactionOptions make pgx return a Tx without beginning a transaction on the server.
 var noTransactionOptions = pgx.TxOptions{BeginQuery: "SELECT 1", CommitQuery: "SELECT 1"}
 
-// newBodyTx returns the [pgx.Tx] for the callback of one InTx attempt on conn. That needs two of pgx's own Tx values:
-// an open one that forwards statements, and a closed one that rejects them. Creating them takes round trips, so they
-// are cached with the connection.
+// newBodyTx returns the [pgx.Tx] on which InTx's callback runs its SQL on conn. The first call for a connection takes
+// round trips, to create two helper pgx.Tx values: one forwards statements, and one rejects them. Later calls reuse
+// both.
 func newBodyTx(ctx context.Context, conn *pgx.Conn, t *Tx) (*bodyTx, error) {
 	const key = "countersign"
 	endings := handlertx.CallerOf(ctx).Endings
@@ -215,9 +216,9 @@ func (b *bodyTx) LargeObjects() pgx.LargeObjects {
 	return tx.LargeObjects()
 }
 
-// nest returns the pgx.Tx from which the user's savepoints and large objects are made, and creates it at the first
-// call. It is separate from the embedded pgx.Tx, which is reused and never closed. So [bodyTx.end] can close it, which
-// makes those objects unusable after the transaction.
+// nest returns the pgx.Tx that serves the user's savepoints and large objects, and creates it on first use.
+// [bodyTx.end] closes that pgx.Tx, so that they can't be used after the transaction. The embedded pgx.Tx would not do,
+// because it is never closed.
 func (b *bodyTx) nest(ctx context.Context) (pgx.Tx, error) {
 	tx := b.unbuffered(ctx)
 	if tx == b.ended {
@@ -234,9 +235,9 @@ func (b *bodyTx) nest(ctx context.Context) (pgx.Tx, error) {
 	return tx, err
 }
 
-// unbuffered stops buffering the library's writes, and returns the pgx.Tx for the user's statements. Call it before the
-// user gets direct access to the connection. Writes that are sent at once stay in order with the user's statements and
-// savepoints. unbuffered also blocks a COMMIT by the user, and any statement after the transaction's end.
+// unbuffered prepares for giving InTx's callback direct access to the connection, and returns the pgx.Tx for its SQL.
+// From then on the library sends its writes at once, so that the callback's statements can't overtake them. The
+// callback is also kept from committing, and from sending statements after the transaction has ended.
 func (b *bodyTx) unbuffered(ctx context.Context) pgx.Tx {
 	tx := b.guarded(ctx)
 	t := b.tx
@@ -262,10 +263,9 @@ func (b *bodyTx) end() {
 	}
 }
 
-// plainRows wraps the rows of a user's query in InTx, to notice if the user calls Conn on them. The query is a single
-// statement with parameters, which can't commit, so InTx has not blocked COMMIT for it. With the connection, the user
-// could commit. So after a call of Conn, plainRows blocks COMMIT as soon as the rows are closed and the connection can
-// send again.
+// plainRows wraps the rows of a user's query in InTx, so that the user can't commit through their Conn method. InTx
+// blocks COMMIT only on demand, and a single query with parameters does not need that. If the user calls Conn,
+// plainRows blocks COMMIT as soon as the rows are closed.
 type plainRows struct {
 	pgx.Rows
 	body *bodyTx
@@ -284,8 +284,10 @@ func (r *plainRows) Conn() *pgx.Conn {
 	return r.Rows.Conn()
 }
 
-// Close closes the rows. If the user has called Conn on them, it then blocks any COMMIT on that connection. pgx also
-// closes rows by itself, after the last row or an error, so Next, Scan and Values call Close in those cases.
+// Close closes the rows. If the user has taken the connection with Conn, Close also makes a COMMIT by the user fail,
+// because only InTx may commit.
+//
+// pgx closes rows by itself after the last row or an error. So Next, Scan and Values call Close in those cases.
 func (r *plainRows) Close() {
 	r.Rows.Close()
 	r.isClosed = true
@@ -346,7 +348,8 @@ type plainScanner struct {
 // ScanRow calls the user's scanner with the library's wrapper around rows, which notices if the scanner takes the
 // connection. It implements [pgx.RowScanner].
 func (s plainScanner) ScanRow(rows pgx.Rows) error {
-	s.rows.Rows = rows // fill in the wrapper, which is still empty after QueryRow because a pgx.Row hides its rows
+	// Point the wrapper at pgx's rows. After QueryRow, this is the first time that pgx exposes them.
+	s.rows.Rows = rows
 	return s.scanner.ScanRow(s.rows)
 }
 
@@ -367,16 +370,17 @@ func (r *plainRow) Scan(dest ...any) error {
 	return err
 }
 
-// A guard is a pair of statements that detects whether InTx's callback has ended the transaction itself. set runs
-// before the callback could do that, and release just before COMMIT. release fails if the transaction has ended in
-// between, even if another has begun.
+// A guard is a pair of SQL statements that detects whether InTx's callback has committed or rolled back by itself. The
+// statement set leaves a marker in the transaction, such as a cursor. The statement release runs just before InTx's
+// COMMIT, and fails if the marker is gone.
 type guard struct {
 	set, release string
-	code         string // the SQLSTATE of the release statement's error if the callback has ended the transaction
+	// code is the SQLSTATE with which release fails if InTx's callback has committed or rolled back by itself.
+	code string
 }
 
-// commitRefusal is the name of a setting that does not exist. The cursor with which InTx blocks a user's COMMIT reads
-// that setting, so this text appears in the error of such a COMMIT.
+// commitRefusal is the text in the server's error when InTx's callback tries to COMMIT. InTx provokes that error with a
+// WITH HOLD cursor, which reads a nonexistent setting of this name at commit time.
 const commitRefusal = "countersign: only InTx may commit this transaction"
 
 var (
@@ -398,22 +402,24 @@ var (
 	}
 )
 
-// guardedAfterNeed is for how many InTx attempts the store keeps declaring the cursor that blocks a user's COMMIT in
-// advance, once a callback has needed that cursor. Sending it with BEGIN can save a round trip.
+// guardedAfterNeed is the number of InTx attempts that block a user's COMMIT from the start, after one callback has
+// needed the block. The block is a WITH HOLD cursor whose query fails at commit time. Declaring it together with BEGIN
+// can save a round trip.
 //
 // Otherwise the cursor is declared only on demand, because it is the most expensive statement of a small transaction:
 // the server plans it each time. A callback never needs it if it only calls the library and runs single statements with
 // parameters.
 const guardedAfterNeed = 1000
 
-// expectsGuardNeed reports whether a new InTx attempt should begin with the cursor that blocks a user's COMMIT, because
-// a recent callback has needed it. Each true result uses up one of the [guardedAfterNeed] attempts that do so.
+// expectsGuardNeed reports whether a new InTx attempt should block a COMMIT by its callback from the start, instead of
+// on demand. It is true for the next [guardedAfterNeed] calls after any callback has needed that block.
 func (s *Store) expectsGuardNeed() bool {
 	return s.guardsLeft.Load() > 0 && s.guardsLeft.Add(-1) >= 0
 }
 
-// needGuard queues the guard, the statement that protects against a COMMIT by the user, if this transaction has none
-// yet. It also makes the store's next InTx attempts begin with the guard. The caller holds t.mu.
+// needGuard makes sure that InTx's callback can't commit the transaction. It queues the SQL that makes such a COMMIT
+// fail, unless that was done already. The store's next InTx attempts then send that SQL in advance, with BEGIN. The
+// caller holds t.mu.
 func (t *Tx) needGuard() {
 	t.store.guardsLeft.Store(guardedAfterNeed)
 	buffer, ok := t.s.(*bufferedSession)
@@ -421,15 +427,15 @@ func (t *Tx) needGuard() {
 		return
 	}
 	t.body.lacksGuard = false
-	// Skip the cursor that blocks COMMIT if the transaction has failed, since it can't commit anyway. If the user then
-	// begins a new transaction, InTx still notices: closing the missing cursor fails before InTx's own COMMIT.
+	// A failed transaction can't commit, so don't declare the cursor that blocks a user's COMMIT. If the user goes on
+	// to begin a new transaction, InTx won't commit that one either: it first closes the cursor, which then fails.
 	if buffer.conn.PgConn().TxStatus() != 'E' {
 		buffer.pending = append(buffer.pending, &pgsql.Statement{Text: t.body.guard.set})
 	}
 }
 
-// explain returns [errEndedByBody] if err is the failure of release, the statement that checks before COMMIT that
-// InTx's callback has not ended the transaction. Otherwise it returns err.
+// explain returns [errEndedByBody] if err shows that InTx's callback has committed or rolled back by itself. Otherwise
+// it returns err. release is the statement that checks for this just before InTx's COMMIT.
 func (g guard) explain(release *pgsql.Statement, err error) error {
 	if e := serverError(err); e != nil && e.Code == g.code && !release.Done {
 		return errEndedByBody
@@ -462,9 +468,9 @@ type fuse struct {
 	socket   net.Conn
 	blown    atomic.Bool // the transaction has ended while InTx's callback was running
 
-	// hasHeldWrites and hasLostOrder detect a rollback to a savepoint that may have undone the wrong library writes.
-	// hasHeldWrites says that writes were buffered at a time when the user's statements could overtake them.
-	// hasLostOrder says that such a rollback came later, so the transaction must not commit.
+	// These flags stop the commit if a user's ROLLBACK TO SAVEPOINT may have undone the wrong library writes.
+	// hasHeldWrites is set when a library write has to be buffered, so that the user's statements can overtake it.
+	// hasLostOrder is set when a ROLLBACK follows such a write.
 	hasHeldWrites, hasLostOrder atomic.Bool
 }
 

@@ -60,15 +60,14 @@ func (s *Store) commitWithoutStandby(ctx context.Context, conn *pgx.Conn, statem
 	return err
 }
 
-// commitInBatch sends the statements and COMMIT in one round trip. It then waits for the synchronous standby to confirm
-// the commit, if state says that there is one. state is read after the round trip, so one of the statements can fill it
-// in.
+// commitInBatch sends the statements and COMMIT in one round trip. If state says that the server has a synchronous
+// standby, it then waits until the standby has the commit. One of the statements may fill state in.
 func (s *Store) commitInBatch(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, state *sessionState) error {
 	end := &pgsql.Statement{Text: "COMMIT"}
 	err := pgxSession{conn}.run(ctx, append(statements, end)...)
 	if end.Tag == "COMMIT" { // the transaction has committed, even if the connection failed afterwards
-		// Wait for the synchronous standby, if any. COMMIT's own wait may have been cancelled, and a batch doesn't show
-		// that.
+		// Wait separately for the synchronous standby, if any. COMMIT succeeds even if its own wait for the standby is
+		// cancelled, and a batch's result does not show whether that happened.
 		return s.confirm(ctx, conn, *state)
 	}
 	return failedCommit(conn, end, err)
@@ -90,9 +89,10 @@ func failedCommit(conn *pgx.Conn, end *pgsql.Statement, err error) error {
 	return &unknownError{err}
 }
 
-// commitSeparately commits on a server that is expected to have a synchronous standby. It sends the statements first,
-// and COMMIT in a second round trip, which shows whether the standby has confirmed it. wal is a statement that writes
-// WAL, without which COMMIT would not wait for the standby.
+// commitSeparately commits in two round trips, on a server that is expected to have a synchronous standby. The first
+// sends the statements. The second sends COMMIT, so that its answer shows whether the standby has confirmed it.
+//
+// wal is a dummy write that precedes COMMIT. Postgres waits for the standby only if the transaction has written WAL.
 func (s *Store) commitSeparately(
 	ctx context.Context, conn *pgx.Conn, idle *idleTimer, statements []*pgsql.Statement, wal walWrite,
 ) error {
@@ -187,10 +187,11 @@ func rollback(conn *pgx.Conn) {
 // A sessionState is what a transaction has found out about its server, standbys and isolation level. It is read in each
 // transaction, and not once per connection, because settings can change at any time and a pooler can switch servers.
 type sessionState struct {
-	server      serverID // identifies the server process; 0 until the server has answered
-	transaction int64    // the start time in microseconds of a caller's own transaction, which identifies it
-	hasStandby  bool     // commits wait for a synchronous standby
-	hasSnapshot bool     // all statements read one snapshot: REPEATABLE READ or SERIALIZABLE
+	server serverID // identifies the server process; 0 until the server has answered
+	// transaction identifies a transaction that the user has begun, by its start time in microseconds.
+	transaction int64
+	hasStandby  bool // commits wait for a synchronous standby
+	hasSnapshot bool // all statements read one snapshot: REPEATABLE READ or SERIALIZABLE
 }
 
 // A serverID identifies a server process, and changes with a restart or a failover. It is the server's start time in
@@ -274,16 +275,19 @@ func (s *Store) recordState(row []any) sessionState {
 // because each server process notices a new standby at a different time.
 const freshState = 10 * time.Millisecond
 
-// hasJustSeenNoStandby reports whether the commit can skip its query for synchronous standbys, because the transaction
-// found none less than [freshState] ago. It is always false once the store has seen synchronous_standby_names set. The
-// user's statements could then turn the wait on, through synchronous_commit.
+// hasJustSeenNoStandby reports whether this transaction found, less than [freshState] ago, that the server has no
+// synchronous standby. The commit then need not ask again.
+//
+// It is always false once the store has seen synchronous_standby_names set. With that setting, a user's statement could
+// make the commit wait for a standby at any time, by changing synchronous_commit.
 func (t *Tx) hasJustSeenNoStandby() bool {
 	return t.snapshot.server != 0 && !t.store.hasNamedStandby.Load() && time.Since(t.snapshot.askedAt) < freshState
 }
 
-// renewState queues a query for the server's synchronous standbys ahead of st, so that the coming commit need not ask.
-// It does so only if the transaction's last such result is about to expire. The query is nearly free here, because it
-// shares the statement that applies st's planner settings.
+// renewState queues a query, ahead of st, that asks whether the server has a synchronous standby. The commit can then
+// reuse the answer. renewState does nothing while the previous answer is still fresh.
+//
+// The query is nearly free here: st needs a SELECT that changes planner settings anyway, and the two are merged.
 func (t *transaction) renewState(st *pgsql.Statement) {
 	_, isBuffered := t.s.(*bufferedSession)
 	now := time.Now()

@@ -32,20 +32,21 @@ type transaction struct {
 	queued []*pgsql.Statement // unsent statements, which go first in the next round trip
 	sent   bool               // at least one round trip was made
 	wrote  bool               // a write was queued or sent
-	// failsOnLock makes a lock timeout final, instead of retrying with a longer one, because other calls are waiting
-	// for this transaction.
+	// failsOnLock turns off the usual retry with a longer lock_timeout after a lock wait has timed out. It is set for
+	// transactions that must stay short because others wait for them, such as claims.
 	failsOnLock   bool
-	notifications []string  // the NOTIFY payloads to send to other processes after the commit
-	now           time.Time // the server's time at the last locking read, or the estimate that Now has made
-	failed        error     // the error of a statement; the transaction can't go on after it
+	notifications []string // the NOTIFY payloads to send to other processes after the commit
+	// now caches the server's time. It is read right after rows are locked, or else estimated by Now.
+	now    time.Time
+	failed error // the error of a statement; the transaction can't go on after it
 
 	// snapshot is what the library knows about the user's transaction. It is nil in the library's own transactions, and
 	// in a call that only reads.
 	snapshot *snapshot
 	locked   bool // the transaction has locked rows
-	// reliesOnAbsence says that the library call may depend on a row not existing: it has asked for an advisory lock,
-	// or a locking read has found no row. Above READ COMMITTED, its look-ups by key may then need a second check,
-	// against a fresh snapshot.
+	// reliesOnAbsence says that the library call may act on the fact that a row does not exist. It is set by an
+	// advisory lock, or by a locking read that misses a row. Above READ COMMITTED, the row may only be missing from an
+	// old snapshot, so the call's reads may have to be checked against a fresh one.
 	reliesOnAbsence bool
 	skipsLocked     bool // the transaction has read with SKIP LOCKED, as a poll for work does
 
@@ -185,8 +186,8 @@ func (t *transaction) Write(_ context.Context, writes ...driver.Write) error {
 // DeleteAll deletes the table's rows whose primary keys begin with key, and returns their number. It sends the
 // statement at once. It implements [driver.Tx].
 //
-// A large deletion can be slow, so DeleteAll turns off the client's timeout for t's remaining round trips. The timeout
-// stays on while InTx buffers t's statements.
+// A large deletion can be slow, so DeleteAll removes t's time limit for the server's answers. The exception is a
+// transaction of InTx that still buffers its writes, which keeps the limit.
 func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ...any) (int, error) {
 	deletion := t.store.texts.DeleteAll(table, key)
 	t.wrote = true
@@ -231,9 +232,9 @@ func (t *transaction) Notify(text string) {
 
 // Now returns the database server's time, or that of [Options.Clock] if set. It implements [driver.Reader].
 //
-// After a locking read, that is the time at which the locks were granted. Before the first one, or after
-// [ownTx.Enqueue], it is an estimate from an earlier answer of the server. Now queries the server only if there is no
-// estimate.
+// If the transaction has locked rows, Now returns the time at which it got those locks. Otherwise Now estimates the
+// time from an earlier answer of the server, or queries it if there is none. After [ownTx.Enqueue], Now always prefers
+// the estimate.
 func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 	if t.store.options.Clock != nil {
 		return t.store.options.Clock.Now(), nil

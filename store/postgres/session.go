@@ -91,7 +91,7 @@ func scanRows(s *pgsql.Statement, rows pgx.Rows) error {
 	fields := rows.FieldDescriptions()
 	s.Row = make([]any, len(s.Types))
 	for rows.Next() {
-		// Columns beyond s.Types are not read: they only change the planner's settings.
+		// Decode only the columns in s.Types. Any further ones are set_config calls that were appended to the SELECT.
 		for i, raw := range rows.RawValues()[:len(s.Types)] {
 			if err := decode(&s.Row[i], s.Types[i], fields[i].Format, raw); err != nil {
 				return err
@@ -175,7 +175,7 @@ func (s boundSession) run(ctx context.Context, statements ...*pgsql.Statement) (
 		return s.runInTime(ctx, statements)
 	}
 	// This is the transaction's first round trip, so lock_timeout is not set yet. Preparing a statement could wait for
-	// ever on a locked table, so cancel such a wait from outside.
+	// ever on a locked table. So a second connection watches for such a wait, and cancels it.
 	started := time.Now()
 	stuck := s.store.unlessStuck(s.conn, s.store.options.BusyTimeout, func() { err = s.runInTime(ctx, statements) })
 	if stuck && err != nil {
@@ -252,9 +252,9 @@ func (s *Store) watchServer(conn *pgx.Conn, period time.Duration, server func() 
 	}).stop
 }
 
-// watchLastServer closes conn's socket if a failover replaces its server, until stop is called. It does not know which
-// server conn is on, and assumes the one that most recently answered any connection of the pool. If that server has
-// since restarted, the guess is wrong, and one slow request loses its connection needlessly.
+// watchLastServer closes conn's socket if a failover replaces conn's server, until stop is called. Use it when that
+// server is unknown: it assumes the server that last answered on any connection of the pool. After a server restart,
+// that guess can make one slow request lose its connection needlessly.
 func (s *Store) watchLastServer(conn *pgx.Conn) (stop func() bool) {
 	server := serverID(s.shared.failover.lastServer.Load())
 	return s.watchServer(conn, watchPeriod, func() serverID { return server })
@@ -267,9 +267,10 @@ type watchdog struct {
 
 	mu        sync.Mutex
 	isStopped bool
-	cancel    context.CancelFunc // cancels the checks; nil until the first period is over
-	running   sync.WaitGroup     // counts the goroutine that runs the checks
-	isDone    bool               // the periodic check has returned true; read this only after running.Wait
+	// cancel stops the goroutine that runs the periodic check. It is nil until that goroutine has started.
+	cancel  context.CancelFunc
+	running sync.WaitGroup // counts the goroutine that runs the checks
+	isDone  bool           // the periodic check has returned true; read this only after running.Wait
 }
 
 // startWatchdog calls isDone after each period, until it returns true or the watchdog is stopped.

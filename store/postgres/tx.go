@@ -68,10 +68,12 @@ type Tx struct {
 
 type txMark = engine.Unwrapped[Tx]
 
-// A txState is the mutable part of a [Tx], which all copies of that Tx share. Copies arise because [Tx.Record] has a
-// value receiver. Record needs that receiver to be in the method set of a Tx value, like the embedded methods.
+// A txState holds the mutable fields of a [Tx], so that all copies of the Tx share them. A Tx is copied at each call of
+// [Tx.Record], which has a value receiver so that it is in the method set of a Tx value.
 type txState struct {
-	committed func() // sets AckSafe on the results of this transaction's library calls; call it after the commit
+	// committed tells the results of library calls, such as an enqueued job, that this transaction has committed. Their
+	// AckSafe methods then return true.
+	committed func()
 	store     *Store
 	s         session   // sends the statements; a *bufferedSession while writes can be buffered
 	conn      *pgx.Conn // the connection of a pgx transaction that the caller has begun; otherwise nil
@@ -103,8 +105,8 @@ var (
 	_ once.Tx       = (*Tx)(nil)
 )
 
-// newTx returns a new Tx on the store s, which may be nil. Set the Tx's session, t.s, before using it. settled tells
-// the results of library calls whether the transaction has committed.
+// newTx returns a new Tx for the store s, which may be nil. The caller must then set t.s, which sends the Tx's
+// statements. settled is the shared flag that records whether the transaction has committed.
 func (s *Store) newTx(settled *countersign.Settlement) *Tx {
 	t := &Tx{txState: &txState{store: s}}
 	var of engine.Store
@@ -155,8 +157,8 @@ func (j joined) Now(ctx context.Context) (now time.Time, err error) {
 
 // Read runs the reads in the user's open transaction. It implements [driver.Reader].
 //
-// Rows found by a query marked Durable must survive a failover. So if the caller has begun the transaction, Read then
-// also makes its commit wait for the synchronous standby. InTx does that by itself.
+// If a query has its Durable flag set, the rows that it finds must survive a failover. Read then makes the user's
+// commit wait for the synchronous standby. That is unnecessary in InTx, whose commit waits anyway.
 func (j joined) Read(ctx context.Context, reads ...*driver.Read) error {
 	return j.read(ctx, func(ctx context.Context, x *transaction) error {
 		j.t.snapshot.markShown(reads)
@@ -254,9 +256,9 @@ func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Conte
 	return nil
 }
 
-// offer returns the [driver.Tx] on which one library call inside InTx runs. That is normally x. If InTx could not retry
-// its callback any more, x is wrapped so that each insert is checked at once. An insert that is buffered unchecked
-// needs a retry if its cached rows are outdated.
+// offer returns the [driver.Tx] for one library call inside InTx, which is normally x. If InTx can no longer retry its
+// callback, offer wraps x to turn off buffered optimistic inserts. Those inserts trust cached rows, and need a retry if
+// the cache is outdated.
 func (run *bodyRun) offer(x *transaction) driver.Tx {
 	if run.rerun.IsPossible() {
 		return x
@@ -264,11 +266,12 @@ func (run *bodyRun) offer(x *transaction) driver.Tx {
 	return finalRequest{x}
 }
 
-// A finalRequest is a transaction that checks each insert against the database at once, instead of trusting cached rows
-// until the insert is sent. InTx uses it when it could not retry its callback after a late check has failed.
+// A finalRequest is a transaction with buffered optimistic inserts turned off. Such an insert trusts cached rows, and
+// needs a retry if they are outdated. So InTx uses a finalRequest when it can no longer retry its callback.
 type finalRequest struct{ *transaction }
 
-// CanDefer returns false, so that no insert is buffered without its reads. It implements [deferred.Tx].
+// CanDefer returns false, which forbids the engine to buffer an insert that trusts cached rows. It implements
+// [deferred.Tx].
 func (finalRequest) CanDefer() bool { return false }
 
 // lock gives one library call exclusive use of the connection. It takes database/sql's lock on the connection, if there
@@ -320,9 +323,11 @@ func (t *Tx) abort(ctx context.Context, err error, started time.Time) error {
 	return t.broken
 }
 
-// explain turns two outcomes of an InTx round trip into errors that ask for a retry. It returns errOutOfOrder if err is
-// a timeout on a row lock that was requested out of sort order. It returns [errMessageLocked] if err is nil but another
-// transaction holds a needed advisory lock. Otherwise, or with a nil receiver, it returns err.
+// explain replaces err, the result of a round trip in InTx, if a lock conflict means that InTx must retry.
+// errOutOfOrder replaces a timeout on a row lock that was requested out of order, and so might deadlock.
+// [errMessageLocked] replaces nil if another transaction holds the incoming message's advisory lock.
+//
+// Otherwise, or if run is nil, explain returns err.
 func (run *bodyRun) explain(err error) error {
 	if run == nil {
 		return err
@@ -352,8 +357,8 @@ type snapshot struct {
 	began   time.Time              // when InTx began this attempt; zero if the caller began the transaction
 	askedAt time.Time              // when the server's id and standbys were last queried, or slightly earlier
 	changes map[*driver.Table]bool // the tables that the library has written; true if it has deleted rows
-	// shown is the set of tables that read-only library calls have read for the user. Later reads of them must stay on
-	// this connection, to see the same snapshot.
+	// shown is the set of library tables whose data the user has seen in this transaction. Later reads of these tables
+	// must not move to a second connection, whose snapshot could differ.
 	shown map[*driver.Table]bool
 }
 
@@ -369,9 +374,9 @@ func (s *snapshot) markChanged(table *driver.Table, deletes bool) {
 	s.changes[table] = s.changes[table] || deletes
 }
 
-// markShown records that the user has seen data from the tables of reads. Later reads of those tables must then use the
-// same transaction, to stay consistent. A read without keys counts too: the engine sends one when it has answered from
-// its cache.
+// markShown records that the user has seen data from the tables that reads refer to. Later reads of those tables must
+// not move to a second connection, whose snapshot could differ. A read without keys counts too, because it stands for
+// data that came from the engine's cache.
 func (s *snapshot) markShown(reads []*driver.Read) {
 	if s.shown == nil {
 		s.shown = map[*driver.Table]bool{}
@@ -386,18 +391,20 @@ var (
 	_ deferred.Comparer = (*transaction)(nil)
 )
 
-// CanDefer implements [deferred.Tx]. It reports whether an insert may skip its reads and be checked later, when it is
-// sent. That is allowed only in InTx's first attempt, and only once the transaction is known to be at READ COMMITTED.
-// At higher levels, the insert's check would read an old snapshot.
+// CanDefer reports whether the engine may buffer an optimistic insert, which trusts cached rows and verifies them only
+// when it is sent. It implements [deferred.Tx].
+//
+// That is allowed only in InTx's first attempt, and only once the isolation level is known to be READ COMMITTED. At
+// higher levels, the verification would read an old snapshot.
 func (t *transaction) CanDefer() bool {
 	return t.canSkipRead() && !t.body.isRepeated && t.snapshot.server != 0 && !t.snapshot.hasSnapshot
 }
 
-// CanTry reports whether the engine may skip an insert's reads and send a conditional INSERT at once. That needs READ
-// COMMITTED. It implements [deferred.Comparer].
+// CanTry reports whether the engine may insert a row with one conditional INSERT, instead of reading first. That needs
+// READ COMMITTED. It implements [deferred.Comparer].
 //
-// The first library call in InTx does not know the isolation level yet, and assumes that of the store's last InTx. A
-// wrong guess is harmless, because the first call's snapshot is fresh at any level.
+// Before the transaction's first round trip, its isolation level is unknown, so CanTry assumes that of the previous
+// InTx. A wrong guess is harmless, because a new transaction's snapshot is fresh at any level.
 func (t *transaction) CanTry() bool {
 	if !t.canSkipRead() {
 		return false
@@ -408,12 +415,14 @@ func (t *transaction) CanTry() bool {
 	return !t.snapshot.hasSnapshot
 }
 
-// canSkipRead reports whether a library call in InTx may insert rows without reading first. It is false if
-// [Options.Clock] is set, because such inserts take unique numbers from the clock, and a test clock can stand still. It
-// is also false if a read would fail now, so that a call fails the same way with or without cached rows.
+// canSkipRead reports whether a library call in InTx may insert rows without reading the database first.
+//
+// It is false if [Options.Clock] is set. Such inserts derive unique numbers from the time, and a test clock can stand
+// still. It is also false if a read would fail now, so that skipping the read does not hide the error.
 func (t *transaction) canSkipRead() bool {
 	buffer, holdsWrites := t.s.(*bufferedSession)
-	_, isOtherDriver := t.s.(*sqlConn) // on drivers other than pgx, the insert isn't buffered but can skip its read
+	// Drivers other than pgx can't buffer writes. An insert on them may still skip the read that normally precedes it.
+	_, isOtherDriver := t.s.(*sqlConn)
 	if (!holdsWrites && !isOtherDriver) || t.snapshot == nil || t.store.options.Clock != nil {
 		return false
 	}
@@ -427,11 +436,11 @@ func (t *transaction) HasChanged(table *driver.Table) bool {
 	return hasChanged
 }
 
-// Defer queues an insert that was prepared from cached rows. Its statement fails if those rows have changed in the
-// database. It implements [deferred.Tx].
+// Defer queues an optimistic insert, which trusts cached rows such as the job's kind and queue. Its statement fails if
+// those rows have changed in the database. It implements [deferred.Tx].
 //
-// Defer does not mark the table as written, because the insert may be a duplicate and write no WAL. The commit must
-// then still add its dummy write, in order to wait for a synchronous standby.
+// Defer does not mark the table as written, because a duplicate job writes nothing. The commit would otherwise assume
+// that the transaction has written WAL, which it needs in order to wait for a synchronous standby.
 func (t *transaction) Defer(insert deferred.Insert) {
 	st := t.store.texts.DeferredInsert(insert)
 	if !slices.Contains(t.body.assumed, insert.Assumed) {
@@ -444,8 +453,8 @@ func (t *transaction) Defer(insert deferred.Insert) {
 	t.wrote = true
 }
 
-// awaitVerdict arranges for d.Done to learn whether a buffered job insert was a duplicate. It returns the callback for
-// that insert's result row. If the row never arrives, [bodyRun.endVerdicts] calls d.Done with false.
+// awaitVerdict returns the callback for the result row of a buffered job insert. That callback tells d.Done whether the
+// job was a duplicate. If the row never arrives, [bodyRun.endVerdicts] calls d.Done with false.
 func (run *bodyRun) awaitVerdict(d *deferred.Duplicate) func(row []any) {
 	i := len(run.verdicts)
 	run.verdicts = append(run.verdicts, d)
@@ -471,10 +480,10 @@ func (run *bodyRun) endVerdicts() {
 }
 
 // Try sends a conditional INSERT at once, and reports whether it has inserted. It inserts nothing if the key exists, or
-// if a cached row that it relies on has changed. It implements [deferred.Comparer].
+// if a cached row that it trusts, such as the job's kind, is outdated. It implements [deferred.Comparer].
 //
-// If insert.Lock is set, the INSERT replaces a locking read. Only then does Try record the row as locked, and the
-// tables as written.
+// insert.Lock, if set, is a SELECT FOR UPDATE of the same row, which a successful INSERT makes unnecessary. Only in
+// that case does Try record the row as locked, and the tables as written.
 func (t *transaction) Try(ctx context.Context, insert deferred.Insert) (isInserted bool, err error) {
 	st := t.store.texts.TriedInsert(insert)
 	st.OnRow = func([]any) { t.wrote, isInserted = true, true }
@@ -497,9 +506,9 @@ func (t *transaction) Try(ctx context.Context, insert deferred.Insert) (isInsert
 	return isInserted, nil
 }
 
-// checkDeferred finds out, before a rollback, whether InTx's callback has acted on outdated cached rows. It sends the
-// buffered inserts, which fail if their cached rows have changed. In that case it fails the attempt, so that InTx
-// retries instead of returning the callback's error. The caller holds t.mu, or the callback has returned.
+// checkDeferred makes InTx retry if its callback's error may be due to an outdated cache. Call it before rolling back.
+// It sends the buffered job inserts, which fail if a cached job kind or queue has changed in the database. The caller
+// holds t.mu, or the callback has returned.
 func (t *Tx) checkDeferred(ctx context.Context) {
 	buffer, ok := t.s.(*bufferedSession)
 	if !ok || t.body.isRepeated || t.broken != nil || ctx.Err() != nil || !slices.ContainsFunc(buffer.pending, pgsql.IsDeferredInsert) {

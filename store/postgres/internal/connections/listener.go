@@ -260,9 +260,9 @@ func connectOutsidePool(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, err
 		}
 	}
 	config.ConnConfig.OnNotification = nil // the user's hook would consume the library's notifications
-	// Make a cancelled context interrupt this connection through a socket deadline. That happens whenever a
-	// subscription is added or removed, and the user's own pgx handler might send the server a cancel request each
-	// time.
+	// Interrupt this connection with a socket deadline when its context is cancelled. The listener cancels that context
+	// whenever a subscription is added or removed. The user's pgx configuration might send the server a cancel request
+	// each time.
 	config.ConnConfig.BuildContextWatcherHandler = func(conn *pgconn.PgConn) ctxwatch.Handler {
 		return &pgconn.DeadlineContextWatcherHandler{Conn: conn.Conn()}
 	}

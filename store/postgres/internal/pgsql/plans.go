@@ -39,9 +39,9 @@ func comparedAsEqual(q *driver.Query) int {
 	return q.Equal
 }
 
-// hasRival reports whether the planner could pick another index than q's, if the first n index columns are compared
-// with "=". The planner ignores those columns when it sorts. So another index competes if its first remaining column is
-// the same as in q's index.
+// hasRival reports whether the query planner could choose the wrong index for q, if the SQL compares the first n
+// columns of q's index with "=". The planner drops those columns from the ORDER BY. Another index is then a candidate
+// if, apart from those columns, it begins with the same column as q's index.
 func hasRival(q *driver.Query, n int) bool {
 	fixed, next := q.Order()[:n], q.Order()[n]
 	return slices.ContainsFunc(otherIndexes(q), func(columns []int) bool {
@@ -134,9 +134,9 @@ type Planning uint8
 // These are the sets of query planner settings that a statement can need, from none to all.
 const (
 	AnyPlan Planning = iota // the statement looks no rows up, and needs no settings
-	// NoSortsIfKept means that a statement needs enable_sort = off only if the server caches its plan. The statement
-	// has just one usable index. But a plan that was made for a small table could skip the index, and stay cached as
-	// the table grows.
+	// NoSortsIfKept means that a statement needs enable_sort = off only if the server caches its plan. It is for
+	// statements with just one usable index. Without the setting, a plan made while the table is small could skip that
+	// index, and stay in use as the table grows.
 	NoSortsIfKept
 	// noSorts means that a statement always needs enable_sort = off. It is for a LIMIT 1 query that could otherwise use
 	// the wrong index.
@@ -156,9 +156,9 @@ var PlannerSettings = [...]settingCalls{
 		// With incremental sorts, the planner could pick a wrong index that matches only the start of the ORDER BY.
 		setting{"enable_incremental_sort", "off"},
 		setting{"enable_seqscan", "off"}, // a DELETE has no ORDER BY to rule out a sequential scan
-		// The next three settings prevent replanning on each call, JIT compilation and parallel workers. The server
-		// would use those because it overestimates the cost: it assumes that LIMIT $1 returns a tenth of all rows, and
-		// it adds a penalty for any sort that remains while enable_sort is off.
+		// The next three settings turn off replanning on each call, JIT compilation and parallel workers. All three
+		// only pay for expensive queries, and the planner mistakes ours for such. It assumes that LIMIT $1 returns a
+		// tenth of all rows, and it penalises any sort while enable_sort is off.
 		setting{"plan_cache_mode", "force_generic_plan"},
 		setting{"jit", "off"},
 		setting{"max_parallel_workers_per_gather", "0"},
@@ -173,8 +173,8 @@ func (s setting) set() string {
 	return fmt.Sprintf("pg_catalog.set_config('%s', '%s', true)", s.name, s.value)
 }
 
-// settingCalls are three lists of SQL function calls, for the columns of a SELECT. Set applies some server settings,
-// saveAndSet first saves their current values, and Restore brings the saved values back.
+// settingCalls has the SQL that changes a group of server settings, as comma-separated set_config calls for a SELECT.
+// Set applies the new values. saveAndSet saves the current values first. Restore brings the saved values back.
 type settingCalls struct{ Set, saveAndSet, Restore string }
 
 // callsFor returns the SQL calls that apply, save and restore the settings.
@@ -198,8 +198,8 @@ func callsFor(settings ...setting) settingCalls {
 // statement for the settings. The SELECT reads no table and is sent anyway, like the query for the server's standbys.
 type Carrier struct {
 	Text string
-	// Setting and restoring are variants of Text with extra columns, one for each [Planning]. Setting saves the current
-	// planner settings and applies the library's. restoring brings the saved settings back.
+	// Setting is Text with extra columns that save the query planner's settings and apply the library's. restoring is
+	// Text with extra columns that bring the saved settings back. Both are indexed by [Planning].
 	Setting, restoring [len(PlannerSettings)]string
 	// SettingToEnd is Text with extra columns that apply the planner's settings until the transaction ends, without
 	// saving the previous values.
@@ -219,8 +219,9 @@ func NewCarrier(text string) *Carrier {
 	return c
 }
 
-// restoringPart returns SQL to append to a SELECT so that it also restores the user's planner settings. The SQL is a
-// UNION ALL branch that returns no rows. It can't affect the SELECT's own plan, which is made before the branch runs.
+// restoringPart returns a UNION ALL branch that restores the user's query planner settings, and yields no rows. Append
+// it to a SELECT whose columns have the given types. That SELECT still gets the library's settings, because it is
+// planned before the branch runs.
 func restoringPart(types []driver.Type, p Planning) string {
 	nulls := make([]string, len(types))
 	for i, t := range types {
@@ -244,24 +245,25 @@ func PlanningOfAll(statements []*Statement) (p Planning) {
 	return p
 }
 
-// HasChangedSettings reports whether the server has switched to the planner settings p while running statements, which
-// come from [WithSettings]. After a failure, this tells the caller whether to restore the user's settings.
+// HasChangedSettings reports whether a batch got far enough to replace the user's query planner settings with p.
+// statements is that batch, as returned by [WithSettings]. Call it after the batch has failed, to find out whether the
+// user's settings must be restored.
 func HasChangedSettings(statements []*Statement, p Planning) bool {
 	return p != AnyPlan && slices.ContainsFunc(statements, func(s *Statement) bool {
 		return s.Done && strings.HasSuffix(s.Text, PlannerSettings[p].saveAndSet)
 	})
 }
 
-// WithSettings returns statements with SQL added that temporarily switches the query planner to the settings p. The
-// switch comes before the first statement that searches a table. The user's settings are restored after the last such
-// statement. To save statements, WithSettings appends that SQL to the given statements where it can, and so modifies
-// them.
+// WithSettings adds SQL to a batch of statements, so that its table look-ups run with the query planner settings p. The
+// user's own settings are restored after the last look-up. WithSettings may modify the given statements, because it
+// merges the added SQL into them where it can.
 func WithSettings(statements []*Statement, p Planning) []*Statement {
 	first := slices.IndexFunc(statements, looksUp)
 	if first < 0 {
 		return statements
 	}
-	// Never set a savepoint while the library's planner settings apply: a rollback to it would bring them back.
+	// Restore the user's planner settings before a SAVEPOINT. Otherwise a later rollback to that savepoint would leave
+	// the library's settings in force.
 	if i := slices.IndexFunc(statements, setsSavepoint); i >= 0 {
 		return slices.Concat(WithSettings(statements[:i], p), statements[i:i+1], WithSettings(statements[i+1:], p))
 	}

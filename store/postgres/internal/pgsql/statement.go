@@ -102,8 +102,8 @@ func (t *Texts) Find(reads ...*driver.Read) *Statement {
 	}}
 }
 
-// boundsOf returns the values at which r's index scans stop, one for each search key in r.LookUps. They come from
-// r.Until for an integer column, or from r.Below for a text column.
+// boundsOf returns the upper bounds of r's index range scans, one for each search key in r.LookUps. It takes integer
+// bounds from r.Until, and text bounds from r.Below.
 func boundsOf(r *driver.Read) driver.Rows {
 	bounds := driver.Rows{Width: 1}
 	for _, until := range r.Until {
@@ -115,9 +115,10 @@ func boundsOf(r *driver.Read) driver.Rows {
 	return bounds
 }
 
-// IsBounded reports whether the SQL for r stops its index scans at the optional upper bounds in r.Until or r.Below. It
-// is false for a read that waits for row locks. Such a read sorts its search keys, which would then be paired with the
-// wrong bounds.
+// IsBounded reports whether the SQL for the read r ends its index scans at the upper bounds in r.Until or r.Below.
+//
+// A read that waits for row locks ignores its bounds. Its search keys are sorted to avoid deadlocks, and so no longer
+// line up with the bounds.
 func IsBounded(r *driver.Read) bool {
 	return (r.Until != nil || r.Below != nil && !slices.Contains(r.Below, "")) && (!r.Lock || r.Skip)
 }
@@ -129,8 +130,8 @@ func (t *Texts) Write(writes []driver.Write) *Statement {
 	return &Statement{Text: made.sql, Args: args, isWrite: true, Planning: made.planning}
 }
 
-// appendWrites appends, for each write, the description from which its SQL text is built to shapes, and its parameter
-// values to args.
+// appendWrites adds writes to a statement that is being built. For each write, it appends the structure of its SQL to
+// shapes, and its parameter values to args.
 func appendWrites(shapes []shape, args []any, writes []driver.Write) ([]shape, []any) {
 	shapes = slices.Grow(shapes, len(writes))
 	for _, w := range writes {
@@ -147,9 +148,9 @@ const deferredArgs = 64
 
 var verdictTypes = []driver.Type{driver.Integer}
 
-// DeferredInsert returns the statement for an optimistic insert, which was decided on cached rows without reading them.
-// The statement writes the new rows, and fails with [WrongAssumption] if a cached row has changed. If insert.Unless is
-// set and finds a duplicate, the statement writes nothing and returns 0.
+// DeferredInsert returns an optimistic INSERT, which trusts cached rows such as the job's kind and queue. The statement
+// fails with [WrongAssumption] if one of those rows has changed in the database. If the optional query insert.Unless
+// finds a duplicate, the statement writes nothing and returns 0.
 func (t *Texts) DeferredInsert(insert deferred.Insert) *Statement {
 	st := &Statement{Args: make([]any, 0, deferredArgs), isWrite: true, isDeferred: true}
 	shapes := make([]shape, 0, MaxShapes) // a constant capacity keeps the slice on the stack
@@ -185,9 +186,10 @@ func (t *Texts) TriedInsert(insert deferred.Insert) *Statement {
 	}
 }
 
-// appendChecks adds preconditions to an INSERT statement that is being built, one for each read. It appends each read's
-// SQL description to shapes, and its expected row and search key to args. as says whether the reads check that a cached
-// row is unchanged, or look for a duplicate.
+// appendChecks adds one precondition for each read to an INSERT that is being built. It appends the structure of the
+// read's SQL to shapes, and its parameter values to args.
+//
+// The parameter as selects the kind of precondition: that a cached row is unchanged, or that no duplicate exists.
 func appendChecks(shapes []shape, args []any, as role, reads ...*driver.Read) ([]shape, []any) {
 	for _, r := range reads {
 		shapes = append(shapes, shape{of: r.Query, scalars: oneRow, top: true, role: as})
@@ -208,15 +210,17 @@ const ContendedWait = 250 * time.Millisecond
 
 var setContendedWait = setting{"lock_timeout", strconv.FormatInt(ContendedWait.Milliseconds(), 10)}.set()
 
-// EnterQueues is the statement with which competing transactions queue in order of arrival. It waits up to $1
-// milliseconds for each of the advisory locks $2, and then sets the lock timeout for rows to [ContendedWait]. It relies
-// on the server evaluating columns from left to right.
+// EnterQueues is the SQL that makes competing transactions, such as claims, run in their order of arrival. It takes the
+// advisory locks $2, and waits up to $1 milliseconds for each. It then sets lock_timeout to [ContendedWait]. This order
+// relies on the server evaluating columns from left to right.
 var EnterQueues = "SELECT pg_catalog.set_config('lock_timeout', $1::text, true), " +
 	"(SELECT pg_catalog.count(pg_catalog.pg_advisory_xact_lock(n)) FROM pg_catalog.unnest($2::bigint[]) n), " + setContendedWait
 
-// LockUnchanged returns a statement that locks the rows c.Rows, and fails if they differ from the caller's copies. One
-// column is a counter, which only has to be within the range that c.Rows gives. The statement first waits for advisory
-// locks: queues has the timeout and the lock keys, as for [EnterQueues].
+// LockUnchanged returns a statement that locks rows, and fails if they differ from the caller's copies in c.Rows. It
+// compares the columns c.Unchanged. It also checks that each row's counter column is between the minimum and maximum
+// given in c.Rows.
+//
+// The statement first takes advisory locks, like [EnterQueues]. queues has the timeout and the keys of those locks.
 func (t *Texts) LockUnchanged(c contended.Condition, queues []any) *Statement {
 	table, counter := c.Counter.Table, c.Counter.Set[0]
 	given := append(table.All(), counter, counter)
@@ -233,9 +237,8 @@ func (t *Texts) LockUnchanged(c contended.Condition, queues []any) *Statement {
 	return &Statement{Text: made.sql, Args: append(appendArgs(queues, table, given, c.Rows, rows), int64(c.Rows.Len()))}
 }
 
-// IncrementIfAbsent returns a statement that adds c.Increments to counters in the database, provided that the query
-// c.Absent finds no row. Otherwise the statement fails. Send it after [Texts.LockUnchanged] has locked the counters'
-// rows.
+// IncrementIfAbsent returns a statement that adds c.Increments to a counter column of the table c.Counter.Table. The
+// statement fails if the query c.Absent finds a row. Lock the rows to be updated first, with [Texts.LockUnchanged].
 func (t *Texts) IncrementIfAbsent(c contended.Condition) *Statement {
 	shapes := []shape{shapeOf(c.Absent.Query, c.Absent.LookUps)}
 	args := appendArgs(nil, c.Absent.Table, c.Absent.Order(), c.Absent.LookUps, shapes[0])
@@ -267,9 +270,8 @@ func (t *Texts) Guess(same []driver.Same, writes []driver.Write) *Statement {
 	return &Statement{Text: made.sql, Args: args, Types: made.types, Planning: made.planning}
 }
 
-// same returns the cache key for the SQL that checks that the rows of s are unchanged. The key names the table, whether
-// to lock the rows, and how many columns to compare. Equal keys get the same pointer, because the cache compares
-// pointers.
+// same returns the key under which t caches the SQL for s, a check that some rows are unchanged. The cache compares
+// keys by pointer, so same returns one shared pointer for all checks that need the same SQL.
 func (t *Texts) same(s driver.Same) *sameTable {
 	table := sameTable{s.Table, s.Lock, cmp.Or(s.Compared, len(s.Table.Columns))}
 	kept, _ := t.made.LoadOrStore(table, &table)
@@ -311,9 +313,9 @@ type shape struct {
 	increments bool // the UPDATE sets its first column to "column + value" instead of "value"
 }
 
-// shapeOf returns the key under which the SQL text of one read or write is cached. of is the operation, such as a
-// *driver.Query, and r has its parameter rows. The key records which columns are sent as arrays, and which as single
-// values.
+// shapeOf returns the key under which the SQL text of one read or write is cached. The parameter of is that read or
+// write, such as a *driver.Query, and r has its parameter values. The key depends on r because a column can be sent as
+// an array or as a single value.
 func shapeOf(of any, r driver.Rows) shape {
 	s := shape{of: of}
 	c, isChange := of.(*driver.Change)
@@ -333,13 +335,12 @@ func shapeOf(of any, r driver.Rows) shape {
 	return s
 }
 
-// manyRows is the batch size from which an UPDATE sends a column as one value, not an array, if all rows have the same
-// value in it. Smaller batches always send arrays, because each combination of such columns needs its own prepared
-// statement.
+// manyRows is the number of rows from which a batch UPDATE sends a constant column as a single value, not as an array.
+// Smaller batches don't, because each combination of constant columns needs its own prepared statement.
 const manyRows = 64
 
-// lookUpColumns returns the table column that each search parameter of s's query is compared with. If the query also
-// takes an upper bound, the column of that bound comes last, and so appears twice.
+// lookUpColumns returns the columns that the query's WHERE clause compares with parameters, in the parameters' order. A
+// column with both a lower and an upper bound appears twice, with the upper bound last.
 func (s shape) lookUpColumns() []driver.Column {
 	q := s.of.(*driver.Query)
 	columns := columnsOf(q.Table, q.Order()[:q.Equal+q.After])
@@ -363,9 +364,11 @@ func (s columnSet) has(column int) bool { return s&(1<<column) != 0 }
 type role uint8
 
 const (
-	expected    role = iota + 1 // a query that checks that a row still equals this process's cached copy
-	unless                      // a query that skips the insert if the row exists; comes after all expected queries
-	conditional                 // an insert that runs only if cached rows are unchanged and no duplicate is found
+	expected role = iota + 1 // a query that checks that a row still equals this process's cached copy
+	// unless marks a subquery that looks for a duplicate row, and cancels the insert if it finds one. It must follow
+	// all subqueries that check cached rows.
+	unless
+	conditional // an insert that runs only if cached rows are unchanged and no duplicate is found
 )
 
 // appendArgs appends the values of r to args, column by column: a single value for the columns in s.scalars, and an
@@ -390,9 +393,9 @@ func appendArgs(args []any, t *driver.Table, columns []int, r driver.Rows, s sha
 	return args
 }
 
-// arrayOf returns one column of r as a Postgres array literal, because pgx takes much longer to encode a slice. The
-// literal never has a NULL, whose meaning depends on the setting array_nulls. Where one would be needed, arrayOf
-// returns a slice of pointers instead.
+// arrayOf returns one column of r as a query argument of an array type. That is normally an array literal, because pgx
+// takes much longer to encode a slice. If the array needs a NULL, arrayOf returns a slice of pointers instead, because
+// NULL in a literal depends on the setting array_nulls.
 func arrayOf[V any](r driver.Rows, column int, appendValue func([]byte, V) []byte) any {
 	n := r.Len()
 	for column > 0 && n > 0 && r.Row(n - 1)[column] == nil { // drop trailing NULLs: unnest pads shorter arrays
