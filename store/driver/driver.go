@@ -64,25 +64,27 @@ type Table struct {
 	Partition Partition
 }
 
-// A Partition is a table's shard key, for a driver that spreads rows over several servers. Other drivers ignore it. The
-// values of some text columns name a row's partition (shard). Rows that have the same values in those columns are in
-// one partition, even if they are in different tables. Rows that could conflict in a unique index are always in one
+// A Partition says how to shard a table's rows, for a driver that spreads them over several servers. Other drivers
+// ignore it. The values of some text columns form a row's shard key. Rows with equal shard keys are in one partition
+// (shard), even if they are in different tables. Rows that could conflict in a unique index are always in one
 // partition.
 //
-// With the zero Partition, all rows of the table are in the common partition. That partition holds definitions and
-// store-wide properties, which requests of every partition read and few requests change.
+// The zero Partition puts all rows of the table into the common partition, which holds definitions and store-wide
+// properties. Requests of every partition read that data, and few requests change it.
 type Partition struct {
-	// Names are the positions of the text columns whose values name a row's partition. A row's values in these columns
-	// never change.
+	// Names lists the text columns that form the table's shard key, by their positions in the table. A row's values in
+	// these columns never change.
 	Names []int
 
-	// EmptyIsCommon makes an exception to sharding by Names. A row whose last Names column is empty goes into the
-	// common partition, which holds the store-wide data.
+	// EmptyIsCommon exempts a row from sharding if its last shard key column (see Names) is empty. Such a row goes into
+	// the common partition, the shard that holds the store-wide data.
 	EmptyIsCommon bool
 
-	// Parent is the parent table, if each row is stored in the same partition (shard) as its parent row. Names is then
-	// not set. ParentKey is the position of the column that holds the parent row's primary key. That column is a part
-	// of the child row's primary key.
+	// Parent, if not nil, is the table of this table's parent rows. Each row is then stored in the same partition
+	// (shard) as its parent row, and Names is not set.
+	//
+	// ParentKey is the position of the foreign key column, which holds the parent row's primary key. That column is a
+	// part of the child row's primary key.
 	Parent    *Table
 	ParentKey int
 }
@@ -108,8 +110,9 @@ type Index struct {
 	Columns []int // positions in Table.Columns
 	Unique  bool
 
-	// Without makes the index partial, like WHERE column IS NULL. It is the position of that column in the table, or 0
-	// if the index is not partial. For example, an index can have only the outbox messages without a recorded outcome.
+	// Without makes the index partial: it has only the rows in which one column is NULL. Without is that column's
+	// position in the table, or 0 if the index is not partial. For example, an index can have only the outbox messages
+	// whose outcome is not recorded yet.
 	Without int
 }
 
@@ -148,28 +151,34 @@ type Query struct {
 	Table *Table
 	Index *Index // the index to search; nil means the primary key
 
-	// Equal and After define the query's condition. A look-up, which is one set of query parameters, gives values for
-	// the first Equal + After columns of the index. A row matches if its first Equal columns equal the look-up's
-	// values, and its next After columns together are greater than the look-up's, as in keyset pagination: (a, b) > (x,
-	// y). The comparison is the same if the query is Descending. If Equal is 0, the query finds rows of the whole table
-	// after a cursor, and After is at least 1.
+	// Equal and After define the query's WHERE clause, as numbers of index columns. The first Equal columns must equal
+	// the query's parameters. The next After columns must together be greater than the remaining parameters, as in
+	// keyset pagination. For an index (a, b, c), Equal 1 and After 2 mean:
+	//
+	//	WHERE a = ? AND (b, c) > (?, ?)
+	//
+	// Each row of [Read].LookUps supplies these Equal + After parameters. The comparison is the same if the query is
+	// Descending. If Equal is 0, the query finds rows of the whole table after a cursor, and After is at least 1.
 	Equal int
 	After int
 
 	Descending bool  // return the rows in descending index order
 	Columns    []int // positions of the columns to return; nil means all columns
 
-	// Merged makes a read that runs the query with several sets of parameters (look-ups) return one sorted list. In
-	// SQL, that is a UNION ALL of the look-ups with one more ORDER BY and LIMIT. So [Read].Limit applies to the whole
-	// list. The list is sorted by the index's columns, leaving out the first Equal ones, which a look-up fixes. The
+	// Merged combines the results for all sets of query parameters ([Read].LookUps) into one sorted list. In SQL, that
+	// is a UNION ALL with one more ORDER BY and LIMIT. So [Read].Limit applies to the whole list.
+	//
+	// The list is sorted by the index columns that follow the first Equal ones, which are compared for equality. The
 	// query always returns these sort columns.
 	Merged bool
 
 	// MaxBytes limits the size of a read's result; 0 is no limit. The driver adds up the lengths of the returned Text
-	// and Bytes values with [BytesOf], row by row in the order of the result. There is one total for all of
-	// Read.LookUps. The row that takes the total above MaxBytes is the last row returned, so a large row can't stop a
-	// reader. End the read neither sooner nor later, because the engine learns from [Read.Cut] whether there can be
-	// more rows.
+	// and Bytes values with [BytesOf], row by row in the order of the result. It keeps one total for the whole read,
+	// across all of Read.LookUps.
+	//
+	// The driver stops after the row that takes the total above MaxBytes. It still returns that row, so a reader makes
+	// progress even if one row exceeds the limit. Stop neither sooner nor later: the engine compares the total with
+	// MaxBytes ([Read.Cut]) to learn whether there can be more rows.
 	MaxBytes int
 
 	// Lock locks the rows that the query finds. Until this transaction ends, no other one can lock or change them.
@@ -181,9 +190,9 @@ type Query struct {
 	// LOCKED. A driver that can't skip rows may wait.
 	Skip bool
 
-	// Durable forbids a read outside of a transaction to return rows that a crash or a failover could still undo. The
-	// rows must be as durable as a commit that has returned. The engine sets Durable where callers acknowledge or send
-	// messages because of these rows. A driver whose readers never see less durable rows can ignore Durable.
+	// Durable requires a read outside of a transaction to return only rows that a crash or a failover can't undo. The
+	// rows must be as durable as a commit that has returned. The engine sets Durable if its caller will acknowledge or
+	// send messages based on the result. A driver whose readers never see less durable rows can ignore Durable.
 	Durable bool
 }
 
@@ -209,19 +218,21 @@ func (q *Query) Single() bool {
 	return q.Equal == len(q.Order()) && (q.Index == nil || q.Index.Unique)
 }
 
-// A Read runs one query for a list of look-ups, each of which is one set of query parameters, and holds the result. If
-// the query locks rows, the driver may sort LookUps first, so that all transactions take their locks in one order.
+// A Read is a request to run one query, once for each set of parameters in LookUps. It also receives the result. If the
+// query locks rows, the driver may sort LookUps first, so that all transactions take their locks in one order.
 type Read struct {
 	*Query
-	// LookUps has the query's parameters, one row for each run (look-up) of the query. A row has the values for the
-	// Query.Equal columns that must be equal, and then the cursor for the next Query.After columns.
+	// LookUps holds the query's parameters. The driver runs the query once for each row, which is called a look-up. A
+	// row begins with Query.Equal values for the equality conditions. It ends with Query.After values, which are the
+	// cursor for keyset pagination.
 	LookUps Rows
 	Limit   int  // the maximum number of rows to return for each look-up; 0 is no limit
 	Found   Rows // the result rows, in the order of the look-ups, and for each look-up in the order of the index
 
-	// Until is an optional hint that lets a driver end an index range scan early. It is nil, or has one inclusive upper
-	// bound for each set of query parameters in LookUps. The bound applies to the range's first column (the first After
-	// column), which is an Integer. The engine does not need rows above the bound, but a driver can still return them.
+	// Until is an optional upper bound that lets a driver end an index range scan early. It is nil, or has one
+	// inclusive bound for each set of query parameters in LookUps. The bound applies to the first index column after
+	// the Query.Equal columns, which is an Integer. It is only a hint: the engine does not need rows above the bound,
+	// but a driver can still return them.
 	//
 	// The hint helps a database whose scans step over deleted rows, or whose rows cross a network. For example, an idle
 	// outbox relay uses it to leave out timers that are due far in the future.
@@ -232,17 +243,21 @@ type Read struct {
 	// still return them.
 	Below []string
 
-	// Brief asks for a short lock timeout, because other requests share this transaction or wait for it. From this read
-	// on, the transaction waits only a moment for a lock, and then fails with a
-	// [github.com/countersign/countersign/store.BusyError]. The engine then runs the requests in separate transactions,
-	// so that only those that need the locked row wait. A driver that waits as long as usual loses no data, but one
-	// locked row then holds up unrelated requests. A driver whose transactions run one after another can ignore Brief.
+	// Brief asks for a short lock timeout, from this read until the transaction ends. A longer wait for a lock fails
+	// with a [github.com/countersign/countersign/store.BusyError].
+	//
+	// The engine sets Brief if other requests share this transaction or wait for it. After a timeout, it runs the
+	// requests in separate transactions, so that only those that need the locked row wait. A driver that keeps its
+	// usual timeout loses no data, but one locked row then holds up unrelated requests. A driver whose transactions run
+	// one after another can ignore Brief.
 	Brief bool
 
-	// Eager asks for a fair wait for row locks, because a due job or outbox message depends on this read. The read must
-	// get its locks even if other transactions keep writing the same rows, and must hold them when Read returns. That
-	// does not apply if Brief also asks for a short lock timeout. A driver whose lock waits are always fair can ignore
-	// Eager.
+	// Eager says that this read must not be starved of its row locks. It must get them even if other transactions keep
+	// writing the same rows, and must hold them when Read returns. The engine sets Eager if a due job or outbox message
+	// depends on the read.
+	//
+	// If Brief is set too, its short lock timeout takes precedence. A driver whose lock waits are always fair can
+	// ignore Eager.
 	Eager bool
 
 	// Unconfirmed, if not nil, lets the driver return rows that are not durable yet, even if Query.Durable is set. An
@@ -304,8 +319,9 @@ func Compare(a, b []any) int {
 // A Kind says what a [Change] does with its rows: insert, put, update or delete them.
 type Kind uint8
 
-// The kinds of changes. A row that violates a primary key or a unique index is an error. Put and Update must leave
-// stored columns unchanged that [Change].Table does not list, because a later release has written them.
+// The kinds of changes that a write can make to a table. Writing a row that violates a primary key or a unique index is
+// an error. The stored table can have columns that [Change].Table does not list, because a later release of this
+// library has added them. Put and Update must leave those columns unchanged.
 //
 // Only the primary key decides which row a Put changes. If another row has the same values in a unique index, that is
 // an error as for an Insert, and the other row stays as it is. MySQL's ON DUPLICATE KEY UPDATE would change that row,
@@ -327,8 +343,8 @@ type Change struct {
 	Set []int
 }
 
-// Given returns the positions of the columns that each row of a [Write] supplies: all columns for an Insert or a Put,
-// the primary key and then the columns of Set for an Update, and the primary key for a Delete.
+// Given returns the positions of the table columns for which each row of a [Write] has values. An Insert or a Put has
+// all columns. An Update has the primary key, followed by the columns in Set. A Delete has only the primary key.
 func (c *Change) Given() []int {
 	switch c.Kind {
 	case Update:
@@ -358,11 +374,12 @@ type Reader interface {
 
 // A Tx is a database transaction. Its reads see its own writes, and no uncommitted writes of other transactions.
 //
-// After the transaction has locked a row or reserved a name with Reserve, every read must see all that was committed
-// before that lock was granted, even a read that locks nothing. In SQL, that is READ COMMITTED. An isolation level that
-// keeps the snapshot of the first read, as MySQL's default does, makes the engine decide on old rows and handle a
-// message twice. Such a level is safe only if the driver runs the transaction's body again whenever the snapshot is
-// older than a change of what the transaction locks or reserves.
+// After the transaction has locked a row, or a name with Reserve, every read must see all that was committed before
+// that lock was granted. That applies even to a read that locks nothing. In SQL, that is READ COMMITTED.
+//
+// Some isolation levels, such as MySQL's default, keep the snapshot of the first read. The engine would then see old
+// rows, and handle a message twice. Such a level is safe only if the driver detects that a locked row, or the data
+// under a locked name, has changed since the snapshot. The driver must then run the transaction's body again.
 type Tx interface {
 	// Reader reads one consistent snapshot of the database in each call. A call that locks rows takes its locks first,
 	// and then reads: see Query.Lock.
@@ -375,12 +392,12 @@ type Tx interface {
 	// DeleteAll deletes the rows of t whose primary key begins with the values in key, and returns how many it deleted.
 	DeleteAll(ctx context.Context, t *Table, key ...any) (int, error)
 
-	// Reserve takes an exclusive lock on a name, like an advisory lock, and waits while another transaction holds it.
-	// The engine uses it in place of a row lock, for a row that does not exist yet. The lock lasts until the
-	// transaction ends, and the same transaction can take it again.
+	// Reserve takes an exclusive advisory lock on a name, and waits while another transaction holds that lock. The
+	// engine uses it in place of a row lock, for a row that does not exist yet. The lock lasts until the transaction
+	// ends, and the same transaction can take it again.
 	//
-	// The name has at most [MaxNameBytes], and a driver can lock a hash of it instead. For sharding, split the name at
-	// NUL bytes. If there are three parts or more, the second and third name the lock's [Partition].
+	// The name has at most [MaxNameBytes], and a driver can lock a hash of it instead. To find the lock's shard, split
+	// the name at NUL bytes. If there are three parts or more, the second and third are the shard key: see [Partition].
 	Reserve(ctx context.Context, name string) error
 
 	// Notify sends a notification after the commit to the callers of [Driver.Watch] in all processes. The notification
@@ -400,16 +417,18 @@ type Guesser interface {
 	Guess(ctx context.Context, same []Same, writes ...Write) (bool, error)
 }
 
-// A LooseGuesser is a transaction whose compare-and-swap writes ([Guesser]) can ignore changes in a row's last columns.
-// [Same].Compared says how many columns to compare.
+// A LooseGuesser is a transaction whose compare-and-swap writes ([Guesser]) can compare only the first columns of a
+// row, and ignore changes in the others. [Same].Compared says how many columns to compare.
 //
-// That saves reads for owners, the stateful objects of package durable. Outbox relays change an owner's row when they
-// lease its messages. So with a plain Guesser, most commits of an owner with outbox messages must read the row first.
+// This saves reads when package durable commits a change of a stateful object, such as an order. Leasing the object's
+// outbox messages also changes its row. So if all columns are compared, most commits of an object with outbox messages
+// must read the row first.
 type LooseGuesser interface {
 	Guesser
 
-	// GuessesLoosely reports whether the transaction's conditional writes can compare only the first [Same].Compared
-	// columns of a row. If not, the engine always leaves Compared at 0, which compares all columns.
+	// GuessesLoosely reports whether the transaction supports compare-and-swap writes that check only a row's first
+	// columns, as [Same].Compared requests. If it returns false, the engine always leaves Compared at 0, which checks
+	// all columns.
 	GuessesLoosely() bool
 }
 
@@ -421,12 +440,12 @@ type Same struct {
 	// Lock makes Guesser.Guess also refuse to write if another transaction has locked one of these rows.
 	Lock bool
 
-	// Compared limits the check of a compare-and-swap write to the first Compared columns of each row. 0 checks all
-	// columns. It is used together with Lock.
+	// Compared is how many leading columns of each row a compare-and-swap write checks for changes. 0 checks all
+	// columns. Compared is used together with Lock.
 	//
 	// An Update of these rows must not overwrite a value in an unchecked column. It sets such a column only if the
-	// column is nil once the row is locked, like COALESCE(stored, given) in SQL. If some of the unchecked columns to
-	// set have a value and others are nil, Guess may return false instead.
+	// stored value is nil once the row is locked, like COALESCE(stored, given) in SQL. The unchecked columns that the
+	// Update sets may be partly nil and partly filled. In that case, Guess may return false instead.
 	Compared int
 }
 

@@ -53,7 +53,8 @@ func (t Tx) Telemetry() countersign.Telemetry { return t.telemetry }
 func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx, committed func()) {
 	base := s.base
 	if base == nil {
-		// The store s is closed. Use an empty stand-in, and let the calls of db return the error.
+		// The store s is closed, but Join can't return an error. So build the Tx on a placeholder store, and let its
+		// operations return the error that they get from db.
 		base = New(db, Options{}).base
 	}
 	process := base.process

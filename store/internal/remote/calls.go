@@ -47,9 +47,11 @@ func (c *Calls) Enter(ctx context.Context) error {
 	return nil
 }
 
-// EnterAgain registers background work, so that closing the store waits for it. Unlike Enter, it also succeeds while
-// the store is closing, and the work may outlive the call that starts it. The returned context ends when Close is
-// called. If the store is closed and no call is running, EnterAgain registers nothing and returns nil.
+// EnterAgain counts background work as a running call, so that closing the store waits for it. It returns a context for
+// that work, which ends when Close is called. The work may outlive the call that starts it.
+//
+// Unlike Enter, EnterAgain still succeeds after Close, as long as another call is running. If the store is closed and
+// no call is running, it counts nothing and returns nil.
 func (c *Calls) EnterAgain() context.Context {
 	c.lock()
 	defer c.mu.Unlock()
@@ -105,9 +107,9 @@ func (c *Calls) Wait(limit time.Duration) error {
 	}
 }
 
-// Patient returns a context for a command to a database server. The context ends one second after ctx does, and after
-// limit at the latest. The server has usually answered within that extra second, so the caller learns the command's
-// outcome. The context has no deadline, because some clients would retry a failed command until that deadline.
+// Patient returns a context that gives a database command one more second to finish after ctx ends. The server usually
+// answers within that second, so the caller learns the command's outcome. The returned context is also cancelled once
+// limit has passed. It has no deadline, because some database clients would retry a failed command until that deadline.
 func Patient(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	late, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	hangs := timer.AfterFunc(limit, cancel)
@@ -127,10 +129,10 @@ func Patient(ctx context.Context, limit time.Duration) (context.Context, context
 	}
 }
 
-// Unanswered keeps a database command's timeout from looking like a cancellation by the caller. A context from
-// [Patient] times out by being cancelled, so the command fails with [context.Canceled]. Unless ctx itself was
-// cancelled, Unanswered wraps such an error so that errors.Is no longer matches context.Canceled. All other matches of
-// err remain.
+// Unanswered wraps the error of a timed-out database command, so that it does not look like a cancellation by the
+// caller. This is needed because a context from [Patient] reports its timeout as [context.Canceled]. For the wrapped
+// error, errors.Is no longer matches context.Canceled, but still matches everything else in err. If the caller did
+// cancel ctx, Unanswered returns err unchanged.
 func Unanswered(ctx context.Context, err error) error {
 	if !errors.Is(err, context.Canceled) || errors.Is(ctx.Err(), context.Canceled) {
 		return err

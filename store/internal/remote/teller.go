@@ -39,9 +39,11 @@ const minPause, maxPause = 5 * time.Millisecond, 50 * time.Millisecond
 // busyPause, for as long as commits keep requesting notifications.
 const pauseStep, busyPause = time.Millisecond / 2, 20 * time.Millisecond
 
-// These constants throttle a notification that commits request constantly, to one send per streamPause. Throttling
-// needs at least minStream requests since the last send. The latest request must also be younger than streamGap, and
-// younger than half of the time since that send.
+// These constants throttle a notification that many commits request in quick succession. It is then sent only once per
+// streamPause. A notification is throttled while both of these hold:
+//
+//   - At least minStream commits have requested it since it was last sent.
+//   - The time since its latest request is below streamGap, and below half of the time since it was last sent.
 const (
 	minStream   = 3
 	streamGap   = busyPause / 2
@@ -99,16 +101,16 @@ func (l *Teller) take(isClosing bool) (due []string, isOver bool) {
 	return due, !l.sending
 }
 
-// isHeldBack reports whether throttling delays this notification. That is so if commits keep requesting it at short
-// intervals, and it was last sent less than streamPause ago.
+// isHeldBack reports whether sending this notification must wait because it is throttled. A notification that commits
+// keep requesting at short intervals is sent only once per streamPause.
 func (t *topic) isHeldBack(now time.Time) bool {
 	waited := now.Sub(t.sentAt)
 	isInStream := t.told >= minStream && now.Sub(t.toldAt) < min(streamGap, waited/2)
 	return isInStream && waited < streamPause
 }
 
-// run is the goroutine that sends queued notifications. It pauses after each send, and returns when none is queued. The
-// parameter open is a context that ends when the store is closed. From then on, run sends without pausing.
+// run sends the queued notifications, and returns when none is left. It runs in its own goroutine. It pauses after each
+// send, except once the context open has ended, which means that the store is closing.
 func (l *Teller) run(open context.Context, calls *Calls, send func(ctx context.Context, told []string)) {
 	defer calls.Leave()
 	for floor := minPause; ; floor = min(floor+pauseStep, busyPause) {

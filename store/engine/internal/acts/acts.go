@@ -105,8 +105,9 @@ func (a *Acts) listOldest(ctx context.Context, within period, cursor string, lim
 	return rows, next, err
 }
 
-// listNewest returns a page of audit log entries, newest first. The cursor holds the time and key of the previous
-// page's oldest entry, and then of its newest. The time between the two is an estimate of how far back to read.
+// listNewest returns a page of audit log entries, newest first. The cursor holds the time and key of two entries of the
+// previous page: first the oldest, then the newest. The new page continues before the oldest. The previous page's time
+// span is used to estimate how far back to read.
 func (a *Acts) listNewest(ctx context.Context, within period, cursor string, limit int) (rows []schema.ActRow, next string, err error) {
 	backward := table.Backward[schema.ActRow]{PositionOf: positionOf, Read: a.between}
 	switch {
@@ -118,7 +119,8 @@ func (a *Acts) listNewest(ctx context.Context, within period, cursor string, lim
 		rows, err = backward.Last(ctx, within.since, before, top, limit)
 	case within.until != highestPosition:
 		top := within.until
-		// This is the first page. To estimate how far back to read, assume that a page of entries spans an hour.
+		// The time span of the previous page estimates how far back to read the audit log. The first page has no
+		// previous one, so pretend that there was one that spanned an hour.
 		top[0] += time.Hour.Microseconds()
 		rows, err = backward.Last(ctx, within.since, within.until, top, limit)
 	default:
@@ -136,7 +138,8 @@ func cursorOf(row schema.ActRow) string { return fmt.Sprintf("%d.%d", row.At.Uni
 
 func (a *Acts) between(ctx context.Context, after, before table.Position, limit int) ([]schema.ActRow, error) {
 	if after[2] < 0 && after[1] > math.MinInt64 {
-		// The lower bound is inclusive here, but the query finds only greater keys. So start one key earlier.
+		// The entry at the position after must be included here, but the query returns only entries with a greater
+		// position. So lower that position's row key by one.
 		after[1]--
 	}
 	rows, err := readActs(ctx, a, actsAfter, after, limit)

@@ -39,8 +39,10 @@ func (e *Events) AppendEvents(ctx context.Context, req eventlog.AppendEvents) (_
 }
 
 // append validates and encrypts the events of req, and writes them to the event log. It starts again if the definitions
-// of event types and constraints change meanwhile. bind wraps the validated events in the request to write, and can add
-// a deduplication receipt. The caller must have called req.Check.
+// of event types or constraints change meanwhile. The caller must have called req.Check.
+//
+// The callback bind builds the write request from the validated events. It can add a receipt, the record that keeps a
+// retried job from appending the events twice.
 func (e *Events) append(ctx context.Context, req eventlog.AppendEvents, bind func(*eventrules.Prepared) *appendRequest) (*appendRequest, error) {
 	if req.Sequence.Named() == Feed {
 		return nil, errFeed
@@ -64,7 +66,9 @@ func (e *Events) append(ctx context.Context, req eventlog.AppendEvents, bind fun
 		switch {
 		case err == nil:
 			return a, nil
-		case !mustPrepareAgain(err): // don't read a: a running batch may still modify it
+		case !mustPrepareAgain(err):
+			// A retry can't fix this error. Don't read the failed request (a), because a running batch may still modify
+			// it.
 			return nil, err
 		case n == txn.DefinitionAttempts:
 			return nil, &store.UnavailableError{Reason: "the definitions keep changing", Err: err}
@@ -123,11 +127,13 @@ type appendRequest struct {
 
 	plan receiptrules.Plan
 	err  error
-	// indexIncomplete is set if the request is a duplicate of an earlier append, and the event sequence's index for
-	// unique constraints is not fully built yet.
+	// indexIncomplete tells the caller to finish building the index that enforces the event sequence's unique
+	// constraints. It is set only for a duplicate of an earlier append, whose process may have left that index
+	// unfinished.
 	indexIncomplete bool
-	// from is the event sequence's next event number before the transaction. Access it atomically, because the caller
-	// may give up and read it while the transaction runs.
+	// from is the number that the sequence's next event had before this transaction appended anything. It is reported
+	// in the error if the commit's outcome is unknown. Access it atomically, because a cancelled caller may read it
+	// while the transaction runs.
 	from uint64
 }
 
@@ -155,8 +161,9 @@ func (a *appendRequest) Key() (receipt.Key, bool) {
 // Partition implements [txn.Request]. Appends are sharded by their namespace.
 func (a *appendRequest) Partition() string { return txn.NamespacePartition(a.namespace()) }
 
-// LockName returns a name that is equal for requests that need the same database lock. For an append, it names the
-// event sequence. For a request that only records a job's completed action, it names that job and action.
+// LockName identifies the database lock that the request needs: requests with equal names need the same lock. A request
+// with events returns the name of its event sequence. A request without events only records that a job has performed an
+// action, and returns a name made of that job and action.
 func (a *appendRequest) LockName() string {
 	if q, ok := a.Sequence(); ok {
 		return notice(q)
@@ -176,9 +183,11 @@ func (a *appendRequest) Bytes() int {
 	return a.prepared.Append.Size()
 }
 
-// decide checks one append request in memory. It stores the rows to write in a.plan, or the reason for a refusal in
-// a.err. It also updates found (the deduplication records) and s (the event sequence's state), so that later requests
-// in the same transaction see this one's result.
+// decide works out what one append request must write, without accessing the database. It stores the result in a.plan,
+// or the reason for a refusal in a.err.
+//
+// Later requests in the same transaction must see that result. So decide also applies it to s, the event sequence's
+// state, and to found, the records that detect duplicate requests.
 func (a *appendRequest) decide(found receiptrules.Found, s *eventrules.Slice, changed, now time.Time) {
 	if s != nil {
 		atomic.StoreUint64(&a.from, s.Stored())
@@ -201,8 +210,8 @@ func (a *appendRequest) decide(found receiptrules.Found, s *eventrules.Slice, ch
 		return
 	}
 	if a.plan.AlreadyRecorded {
-		// This request is a duplicate, possibly of another request in this transaction. Copy the original's stored
-		// result, because the original's caller may return first and reuse that memory.
+		// A duplicate request returns the result of the original request, which may be in the same batch. Copy that
+		// result, because the original request's caller may return first and modify it.
 		a.plan.Receipt = a.plan.Receipt.Clone()
 	}
 	if key, ok := a.Key(); ok {
@@ -218,8 +227,8 @@ func (a *appendRequest) decide(found receiptrules.Found, s *eventrules.Slice, ch
 	}
 }
 
-// Writes reports whether the request has anything to write: it was neither refused nor a duplicate, and it has events
-// or a deduplication receipt.
+// Writes reports whether the request has anything to write to the database. A refused or duplicate request has nothing.
+// Any other request writes if it has events, or a receipt (the record that detects its duplicates).
 func (a *appendRequest) Writes() bool {
 	if a.err != nil || a.plan.AlreadyRecorded {
 		return false
@@ -292,17 +301,19 @@ type appendBatch struct {
 // An openSequence is the in-memory state of one event sequence while a batch appends to it.
 type openSequence struct {
 	touches []eventrules.Touch
-	// touch lists the unique-constraint entries and concurrency checks to read for all appends to this sequence.
+	// touch says which stored data to read before checking the batch's appends to this sequence for conflicts. It
+	// covers the unique constraints and optimistic concurrency checks of all those appends.
 	touch   eventrules.Touch
 	key     int64
 	slice   eventrules.Slice
-	changed time.Time // when the definitions of event types and constraints last changed
+	changed time.Time // when the event types or constraints that apply to this sequence were last redefined
 	// claimed is set once the stored unique-constraint entries that the new events could conflict with have been read.
 	claimed bool
 }
 
-// executeAppends returns the transaction body that executes a batch of appends. If the database deletes a namespace in
-// several transactions, the body also refuses appends to a namespace whose deletion is unfinished.
+// executeAppends returns the transaction body that writes a batch of requests to append events. Some databases need
+// several transactions to delete a namespace (a group of event sequences). On those, the body refuses appends to a
+// namespace that is only partly deleted.
 func executeAppends(h *txn.Handle) txn.ExecuteFunc[*appendRequest] {
 	dropsInSteps := h.MaxDeletes > 0
 	return func(ctx context.Context, tx driver.Tx, appends []*appendRequest) error {
@@ -366,9 +377,13 @@ func executeAppends(h *txn.Handle) txn.ExecuteFunc[*appendRequest] {
 	}
 }
 
-// readSequences locks and reads the rows of the event sequences that the batch appends to. The same database call reads
-// the versions of the event definitions, and the requests' deduplication records. If a sequence's row key is cached,
-// the call also reads the unique-constraint entries that its new events could conflict with.
+// readSequences locks and reads the rows of the event sequences that the batch appends to. The same database call also
+// reads:
+//
+//   - the current versions of the event type and constraint definitions;
+//   - the records that show whether a request is a duplicate;
+//   - the unique-constraint entries that the new events could conflict with, but only for sequences whose row key is
+//     cached.
 func (b *appendBatch) readSequences(ctx context.Context, tx driver.Tx) error {
 	sequences := table.Find(schema.LockSequence)
 	stores := table.Find(schema.EventStoreByName)
@@ -456,9 +471,9 @@ func (b *appendBatch) reservation(s eventlog.Sequence) string {
 	return "sequence\x00" + txn.NamespacePartition(s.Namespace) + "\x00" + s.Name
 }
 
-// readRecords reads the data needed to check the batch's new events for conflicts. For unique constraints, it reads the
-// entries that are not loaded yet. For each optimistic concurrency check, it reads the number of the newest event that
-// matches the check's filter.
+// readRecords reads the stored data that the batch's new events could conflict with. That is the unique-constraint
+// entries that are not loaded yet, and one event number for each optimistic concurrency check. Such a check has an
+// event filter, and needs the number of the newest event that matches it.
 func (b *appendBatch) readRecords(ctx context.Context, tx driver.Tx) error {
 	for _, s := range b.order {
 		if !s.slice.Exists {

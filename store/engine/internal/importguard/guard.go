@@ -73,9 +73,10 @@ func (g importGuard) Read(ctx context.Context, reads ...*driver.Read) error {
 	return g.Driver.Read(ctx, reads...)
 }
 
-// Writable returns an error if no transaction can begin, which includes an unfinished data import. Checking for the
-// import here, before the request is queued for a group commit, lets the check use the caller's context. It also keeps
-// the check's time out of the timeout for waiting for other writers.
+// Writable returns an error if no transaction can begin, for example because a data import is unfinished.
+//
+// Writable runs before a request is queued for a group commit. So its check for an import can use the caller's context,
+// and does not count towards the queue's timeout.
 func (g importGuard) Writable(ctx context.Context) error {
 	if err := g.Driver.Writable(ctx); err != nil || g.joined || g.passed.transaction.Load() {
 		return err
@@ -89,8 +90,8 @@ func (g importGuard) Transact(ctx context.Context, body func(context.Context, dr
 		return g.Driver.Transact(ctx, body)
 	}
 	if g.joined {
-		// In a user's transaction, check for an unfinished import only inside Transact. The driver may have to take the
-		// database's write lock before the first read.
+		// In a user's transaction, run the check for an unfinished import inside the driver's Transact. The check reads
+		// the database, and Transact may have to take the database's write lock before any read.
 		return g.Driver.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
 			if err := g.checkTransaction(ctx, tx); err != nil {
 				return err

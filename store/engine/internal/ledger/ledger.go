@@ -30,10 +30,10 @@ var (
 type Ledger struct {
 	db         driver.Driver
 	batcher    txn.Executor
-	settlement *countersign.Settlement // tells whether the user's transaction has committed; nil outside of one
+	settlement *countersign.Settlement // tells whether the user's transaction has committed; nil if there is none
 	handle     *txn.Handle
-	// awaited caches which outbox messages have a consumed message waiting for their outcome. The clean-up of old
-	// records fills this cache.
+	// awaited caches the outbox messages whose outcome is still needed to finish processing an incoming message. The
+	// clean-up of old records builds and uses this cache.
 	awaited atomic.Pointer[AwaitedHandoffs]
 }
 
@@ -58,8 +58,8 @@ type Cache struct {
 	mu      sync.Mutex
 	records map[string]cachedRecord
 
-	// leases detects when a consumer has abandoned a message lease that ends too late, because the database's clock was
-	// ahead when the lease was written. It has its own lock, so mu does not guard it.
+	// leases lets a consumer's lease on a message expire on time even if the database's clock has jumped back. After
+	// such a jump, the stored end of the lease is too late. The field has its own lock, so mu does not guard it.
 	leases clockjump.Leases
 }
 

@@ -88,8 +88,8 @@ func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveChe
 	if len(req.Steps) > 0 {
 		return p.change(ctx, req.Projection, func(ctx context.Context, tx driver.Tx) error { return saveIncrementally(ctx, tx, req) })
 	}
-	// Don't lock the projection's own row, or saving its checkpoints for different objects would be serialised. The
-	// exception is a checkpoint so large that it must be split over several rows.
+	// Read the projection's own row without a lock, so that its checkpoints for different objects can be saved
+	// concurrently. Lock that row only if the checkpoint is so large that it must be split over several rows.
 	queries := checkpointQueries{observer: schema.ObserverByName, paged: lockPaged, whole: lockCheckpointHead}
 	if req.Fence != 0 && schema.SizeOfEntries(req.Checkpoint.Entries) > maxUnpagedBytes {
 		queries.observer = schema.LockObserver
@@ -98,9 +98,9 @@ func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveChe
 	return p.change(ctx, req.Projection, func(ctx context.Context, tx driver.Tx) error {
 		stored, err := queries.read(ctx, tx, req.Projection, req.Owner)
 		if err == nil && queries.owner == nil && stored.arePagesAhead() {
-			// The checkpoint is stored both in one row and, in a newer version, split over several rows. The split
-			// version is invalid if the object that it was derived from has been erased. So read again, with that
-			// object's row.
+			// The newest checkpoint is a large one that is split over several rows. Such a checkpoint is invalid if its
+			// source object has been erased, which only that object's row can show. So repeat the read, and include
+			// that row.
 			withOwner := queries
 			withOwner.owner = schema.OwnerByID
 			stored, err = withOwner.read(ctx, tx, req.Projection, req.Owner)

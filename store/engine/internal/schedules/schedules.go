@@ -27,8 +27,8 @@ type Scheduler struct {
 	cache    *Cache
 	views    *jobqueue.Views
 	recorder Recorder
-	// own remembers the schedules set through this store, to detect different schedules that use one id by mistake.
-	// The schedulers of a store and of its transactions share this list.
+	// own lists the schedules that were set through this store, including its transactions. It is used to detect that a
+	// program gives two different schedules the same id by mistake.
 	own *ownSchedules
 
 	problems *problems
@@ -45,12 +45,12 @@ func New(h *txn.Handle, cache *Cache, views *jobqueue.Views, recorder Recorder) 
 	}
 }
 
-// Join makes a transaction's scheduler sc share the list of already set schedules with the store's scheduler, parent.
-// That list detects different schedules that use one id by mistake.
+// Join makes sc, a transaction's scheduler, share the store scheduler's (parent's) record of the schedules set so far.
+// With that record, both can detect that a program uses one id for two different schedules by mistake.
 func (sc *Scheduler) Join(parent *Scheduler) { sc.own = parent.own }
 
-// scheduleNotice returns the notification text that makes workers read their schedules again. It reaches the workers of
-// one event store, which is a named set of job kinds and queues.
+// scheduleNotice returns the notification text that tells workers to reload their schedules. Only the workers of
+// eventStore, a named set of job kinds and queues, react to it.
 func scheduleNotice(eventStore string) string { return "schedules\x1f" + eventStore }
 
 func scheduleSubject(scope countersign.Scope, id string) string {

@@ -47,12 +47,13 @@ type Sealer struct {
 	reader driver.Reader
 
 	inTx bool
-	// port gives access to the savepoints of a user's transaction, so that the sealer notices a partial rollback. It is
-	// nil in the engine's own transactions (see Within), where users can't set savepoints.
+	// port gives access to the savepoints of a user's transaction. The sealer uses them to notice if a rollback to a
+	// savepoint has undone its check of the key store. port is nil in the engine's own transactions (see Within), where
+	// users can't set savepoints.
 	port port.Port
-	// boundInTx is set once this transaction has read or written the row that records which key store the database
-	// uses. That row may still be rolled back, so the rest of the store relies on it only after the commit: see
-	// noteBound.
+	// boundInTx is set once this transaction has checked that the database belongs to the configured key store. The
+	// check reads or writes a row that names the key store. That row may still be rolled back, so the check counts for
+	// other transactions only after the commit: see noteBound.
 	boundInTx atomic.Pointer[txBinding]
 }
 
@@ -67,8 +68,8 @@ func NewSealer(h *txn.Handle, keys *Keyring) *Sealer {
 	}
 }
 
-// A Keyring holds the service that provides encryption keys, a [countersign.KeyStore], and caches its keys. It also
-// remembers whether it has verified that this is the key store that the database was set up with.
+// A Keyring fetches encryption keys from a [countersign.KeyStore], and caches them. It also remembers whether that key
+// store was verified to be the one that the database was set up with.
 type Keyring struct {
 	store countersign.KeyStore // nil if encryption is off
 
@@ -155,8 +156,9 @@ func newCipher(key []byte) cipher.AEAD {
 	return aead
 }
 
-// Seal replaces each value in all by its encryption with the key of subject, the person whom the data is about. It does
-// nothing for an empty subject. It never uses a cached key, because data encrypted with a destroyed key is lost.
+// Seal encrypts the given values in place, with the key of subject, the person whom the data is about. It does nothing
+// for an empty subject. It always fetches the key anew: a cached key may have been destroyed, and data encrypted with
+// it could never be read.
 func (s *Sealer) Seal(ctx context.Context, subject string, all ...*[]byte) error {
 	if subject == "" {
 		return nil
