@@ -29,9 +29,10 @@ const (
 	// DeliverySubject begins the name of a broker message that a consumer of package ack has received: "delivery/KEY".
 	// KEY is the key under which the consumer tracks the message.
 	DeliverySubject = "delivery"
-	// PartitionSubject begins the name of a partition: "partition/EVENTSTORE/NAMESPACE/SEQUENCE/OBSERVER/SOURCE". A
-	// partition is the events of one source, such as an order, as handled by one consumer (OBSERVER) of an event log
-	// (SEQUENCE).
+	// PartitionSubject begins the name of an event partition:
+	// "partition/EVENTSTORE/NAMESPACE/SEQUENCE/OBSERVER/SOURCE". A partition is one consumer's stream of the events
+	// about one object, such as an order. SEQUENCE is the event log, OBSERVER is the consumer, and SOURCE is the
+	// object.
 	PartitionSubject = "partition"
 	// ScheduleSubject begins the name of a job schedule: "schedule/EVENTSTORE/NAMESPACE/ID". The event store and the
 	// namespace identify the schedule's queue. NAMESPACE is empty for the application-wide queue.

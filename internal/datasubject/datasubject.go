@@ -23,8 +23,8 @@ const HashDigits = 32
 // A request to erase that person's or tenant's data finds the record by these hashes. Each can be empty.
 type Label struct {
 	Subject string
-	// Tenant is the tenant's hash. Erasing the tenant uses it to find work that the tenant has caused outside of its
-	// own namespace.
+	// Tenant is the hash that identifies the tenant. When the tenant's data is erased, this hash finds the tenant's
+	// records that are stored elsewhere, such as jobs in a queue that all tenants share.
 	Tenant string
 }
 
@@ -38,9 +38,12 @@ func Hash(subject string) string {
 	return digest.Of("countersign/data-subject/v1", subject)[:HashDigits]
 }
 
-// HashInherited returns the hash that marks work as only indirectly about a person. hash is that person's [Hash], and
-// "" gives "". Such work has inherited the person from an event, or through a key that contains the person's name.
-// Erasing the person's data waits for such work, and does not cancel it. The result is stored, so it must never change.
+// HashInherited returns the hash that marks a job or other work as only indirectly about a person. hash is that
+// person's [Hash], and "" gives "". An example is a job whose unique key merely contains the person's name. Another is
+// work that was triggered by an event about the person.
+//
+// A request to erase the person's data waits for such work to finish, and does not cancel it. The result is stored, so
+// it must never change.
 func HashInherited(hash string) string {
 	if hash == "" {
 		return ""
@@ -55,12 +58,12 @@ func HashTenant(eventStore, namespace string) string {
 	return digest.Of("countersign/tenant/v1", eventStore, namespace)[:HashDigits]
 }
 
-// AsCreator returns the label that marks a shared record as created on behalf of l's person and tenant. Such a record
-// is a schedule, or a stateful object such as an order. Other people may use it too, so erasing the creator's data only
-// lists the record, and does not delete it.
+// AsCreator returns a label that means "created for l's person and tenant, but possibly used by others too". It is
+// stored with a schedule, or with a stateful object such as an order. A request to erase the creator's data reports
+// such a record, but does not delete it.
 //
-// The result has other hashes than l. Otherwise older releases, which don't know creator labels, would refuse to erase
-// the creator's data. The hashes are stored, so they must never change.
+// The result's hashes are derived from l's, and differ from them. With equal hashes, older releases of the library
+// would refuse to erase the creator's data. The hashes are stored, so they must never change.
 func (l Label) AsCreator() Label {
 	hashOf := func(hash string) string {
 		if hash == "" {
@@ -97,8 +100,9 @@ func Parse(text string) Label {
 	return Label{Subject: subject, Tenant: tenant}
 }
 
-// Named returns a copy of l whose Subject is the hash of the person's name subject. As a special case, subject can be a
-// whole label, encoded by [Label.Text]. Named then returns that label, including its tenant.
+// Named returns a copy of l that is about another person. subject is that person's name, and its hash becomes the
+// copy's Subject. If subject is instead a whole label, encoded by [Label.Text], Named returns that label, including its
+// tenant.
 func (l Label) Named(subject string) Label {
 	if whole := Parse(subject); whole != (Label{}) {
 		return whole
@@ -107,17 +111,19 @@ func (l Label) Named(subject string) Label {
 	return l
 }
 
-// ForKey returns the label that a job with a unique key inherits from the work that enqueues it. l is the label of that
-// work, and says which person and tenant the work is for. A schedule inherits in the same way, with its id as key.
+// ForKey returns the label (the person's hash, for erasing their data) of a new job that has the unique key key. l is
+// the label of the request or handler that enqueues the job. For a schedule, pass its id as key.
 //
-// Several people can share such a job. So the result is the zero label unless the key contains the name of l's person.
-// The name must be the whole key, or all that precedes or follows one "/" or ":" in it.
+// Several people can share a job with a unique key. So the job gets l's person only if the key contains that person's
+// name. Otherwise the result is the zero label. The name must be the whole key, or all that precedes or follows one "/"
+// or ":" in it.
 //
 // A match can be a coincidence: "product/7" need not be about customer "7". So the result marks the job as only
 // indirectly about the person ([HashInherited]). Erasing the person's data waits for such a job, and does not cancel
-// it. The result never has a tenant, because erasing that tenant would cancel the work that the shared job causes.
+// it.
 //
-// The clients for Python and TypeScript derive such a label by the same rule.
+// The result never has a tenant. Otherwise, erasing that tenant would cancel work that the job starts for others too.
+// The clients for Python and TypeScript follow the same rules.
 func (l Label) ForKey(key string) Label {
 	if l.Subject == "" {
 		return Label{}
@@ -137,10 +143,11 @@ func (l Label) ForKey(key string) Label {
 	return Label{}
 }
 
-// IsDroppedBy reports whether a new job would lose the person or the tenant in l, the label of the work that enqueues
-// the job. Erasing their data would then miss the job. The arguments are the job's unique key, the person that the job
-// itself names, and the job's queue. Only a job that has a unique key and names no person can lose them: see
-// [Label.ForKey].
+// IsDroppedBy reports whether a new job would be stored without the person or the tenant that l identifies. A request
+// to erase their data would then miss the job. l is the label of the request or handler that enqueues the job.
+//
+// This can only happen if the job has a uniqueKey, and subject, the person named in the job itself, is empty: see
+// [Label.ForKey]. eventStore and namespace identify the job's queue.
 func (l Label) IsDroppedBy(uniqueKey, subject, eventStore, namespace string) bool {
 	if uniqueKey == "" || subject != "" {
 		return false
@@ -153,8 +160,9 @@ func (l Label) IsDroppedBy(uniqueKey, subject, eventStore, namespace string) boo
 // a *gin.Context forwards only string keys.
 const Key = "github.com/countersign/countersign/datasubject"
 
-// A Slot is a mutable [Label] in a handler's context. The handler fills the slot to tell its caller which person the
-// work is about, because the caller never sees a context that the handler derives. The zero value is empty.
+// A Slot lets a handler tell the library which person its job or message is about. The library puts an empty Slot into
+// the handler's context, and the handler stores a [Label] there. An ordinary context value would not work, because the
+// library never sees the contexts that the handler derives. The zero value is empty.
 type Slot struct{ label atomic.Pointer[Label] }
 
 // Fill stores l in the slot. The contexts that [WithSlot] has made with this slot then carry l instead of their initial
@@ -175,8 +183,8 @@ type labelContext struct {
 	// followsSlot says that the running handler can replace this context's label, by storing a new one in slot. It is
 	// false outside of handlers, and if [With] has set a fixed label.
 	followsSlot bool
-	// replacesTenant says that the context's tenant is taken from the field tenantHash, and not from the label.
-	// [WithTenant] sets the flag, and setting a new label clears it.
+	// replacesTenant says that the field tenantHash overrides the tenant in the field label. [WithTenant] sets the
+	// flag, and [With] and [WithSlot] clear it.
 	replacesTenant bool
 }
 
@@ -218,9 +226,9 @@ func Of(ctx context.Context) Label {
 	return label
 }
 
-// OfHandler returns the label (the person and tenant hashes) of the handler that runs with ctx. Unlike [Of], it keeps
-// the handler's own tenant, if there is one, even if the handler has switched ctx to another tenant.
-// countersign.SetDataSubject uses it to change the handler's person without changing its tenant.
+// OfHandler returns the hashes of the person and the tenant that the running handler works for. It differs from [Of] if
+// the handler has a tenant, and has then called [WithTenant] for another one. Of returns the new tenant, and OfHandler
+// the original one. countersign.SetDataSubject uses OfHandler to change the handler's person but keep its tenant.
 func OfHandler(ctx context.Context) Label {
 	label := Of(ctx)
 	if c := find(ctx); c != nil {
@@ -255,8 +263,8 @@ func With(ctx context.Context, l Label) context.Context {
 	return c
 }
 
-// WithSlot returns a context in which a handler can change the label of its work. The context carries l until
-// [Slot.Fill] is called on slot, and then the label that was passed to Fill.
+// WithSlot returns a context whose label (the hashes of the person and tenant that the work is for) a handler can
+// replace later. The label is l at first. After slot.Fill is called, it is the label that was passed to Fill.
 func WithSlot(ctx context.Context, l Label, slot *Slot) context.Context {
 	c := derive(ctx)
 	c.label, c.slot, c.followsSlot, c.replacesTenant = l, slot, true, false
@@ -270,9 +278,10 @@ func ForHandler(ctx context.Context) context.Context { return WithSlot(ctx, Of(c
 // DefaultNamespace is the namespace of the default job queue, countersign.DefaultScope. It belongs to no tenant.
 const DefaultNamespace = "default"
 
-// WithTenant returns a context for work that runs for one tenant, the given namespace of eventStore. An empty namespace
-// stands for the queue that all tenants share, and removes any tenant that ctx has. Records that are created with the
-// context are labelled with the new tenant. A handler can still change the person in that label, with [Slot.Fill].
+// WithTenant returns a context for work on behalf of one tenant, which eventStore and namespace identify. Jobs and
+// messages that are created with the context are labelled with that tenant. An empty namespace means work for all
+// tenants, and removes any tenant that ctx has. A handler can still set the person that the work is about, with
+// [Slot.Fill].
 func WithTenant(ctx context.Context, eventStore, namespace string) context.Context {
 	c := derive(ctx)
 	c.eventStore, c.namespace = eventStore, namespace
@@ -294,9 +303,11 @@ func IsTenant(namespace string) bool {
 	return namespace != "" && namespace != DefaultNamespace
 }
 
-// LabelToPassOn returns the person and tenant hashes that a stored record, such as a job, passes on to the work that it
-// causes. stored is the record's own label, encoded by [Label.Text]. eventStore and namespace say where the record is
-// stored. If that namespace belongs to a tenant, the result gets the tenant's hash, which the stored label omits.
+// LabelToPassOn returns the person and tenant hashes that new work inherits from a stored record, for example when one
+// job enqueues another. stored is the record's label, encoded by [Label.Text]. eventStore and namespace say where the
+// record is stored.
+//
+// A record in a tenant's own namespace is stored without the tenant's hash, so LabelToPassOn adds that hash.
 func LabelToPassOn(stored, eventStore, namespace string) Label {
 	label := Parse(stored)
 	if IsTenant(namespace) {
@@ -309,8 +320,8 @@ func LabelToPassOn(stored, eventStore, namespace string) Label {
 // to "", which means that the work serves many people. It is false if the program has set no data subject at all.
 func IsShared(ctx context.Context) bool {
 	c := find(ctx)
-	// Find the nearest context that has set a label. Skip those from WithTenant: they only copy their parent's label,
-	// so they don't show whether the program has named a person.
+	// Skip the contexts that WithTenant has made, to find out whether the program has set a person. Those contexts set
+	// only a tenant, and copy the person from their parent.
 	for c != nil && c.replacesTenant {
 		c = find(c.Context)
 	}

@@ -15,14 +15,16 @@ type Caller struct {
 	// IsLeased says that the transaction's work is held under a lease, and another process may take the work over after
 	// the context's deadline. So the database server may abort the transaction at that deadline.
 	IsLeased bool
-	// ReadsAhead says that the library runs a query of its own in the transaction before it calls the handler. Postgres
-	// then rejects a SET TRANSACTION by the handler, because that statement must precede all queries. The store can fix
-	// this by retrying the transaction, because the library omits its query after a handler's error.
+	// ReadsAhead says that the library runs its own query in the transaction before it calls the handler. If the
+	// handler then runs SET TRANSACTION, Postgres returns an error, because that statement must come before any query.
+	// The flag tells the store to retry the transaction after that error. In the retry, the library skips its own
+	// query.
 	ReadsAhead bool
 	// Endings records whether the handler has called Commit or Rollback on the handle of its transaction.
 	Endings *Endings
-	// IsLastRun reports whether this call of the handler is the last one allowed, so that a failed transaction can't be
-	// retried. The store then avoids optimisations that rely on a retry when they fail.
+	// IsLastRun reports whether the handler is in its last allowed attempt. In that attempt, the store runs the
+	// handler's inserts at once, and does not defer them. If a deferred insert fails, the handler must run again to get
+	// the error.
 	IsLastRun func() bool
 	// Waits records whether the handler's requests have timed out waiting for a connection or the write lock. It is nil
 	// unless one of the library's background loops, such as a worker, has called the handler.
@@ -78,10 +80,11 @@ type bodyContext struct {
 	database any
 }
 
-// Enter returns the context to pass to the function that runs in a transaction. The result is cancelled when ofCaller
-// is, the context of the code that began the transaction. Its values come from ofDriver, the context that the database
-// driver has derived from ofCaller. ofDriver alone would not do, because it may never be cancelled. database is a
-// pointer that identifies the database for [IsInside].
+// Enter returns the context for a function that runs in a transaction. ofCaller is the context of the code that began
+// the transaction, and ofDriver is the database driver's child of that context.
+//
+// The result has the values of ofDriver, but is cancelled with ofCaller, because the driver's context may never be
+// cancelled. database is a pointer that identifies the database for [IsInside].
 func Enter(ofCaller, ofDriver context.Context, database any) context.Context {
 	return &bodyContext{Context: ofCaller, ofDriver: context.WithoutCancel(ofDriver), database: database}
 }
@@ -92,8 +95,9 @@ func IsInside(ctx context.Context, database any) bool {
 	return ctx != nil && ctx.Value(database) != nil
 }
 
-// Value returns true if key is the transaction's database, which is how [IsInside] detects the transaction. It looks
-// any other key up in the driver's context, and then in the context of the code that began the transaction.
+// Value returns the context value for key. It searches the database driver's context first, and then the context of the
+// code that began the transaction. If key is c.database, the value is true, which tells [IsInside] that a transaction
+// on that database is open.
 func (c *bodyContext) Value(key any) any {
 	if key == c.database {
 		return true
@@ -101,7 +105,8 @@ func (c *bodyContext) Value(key any) any {
 	if value := c.ofDriver.Value(key); value != nil {
 		return value
 	}
-	// Fall back to the caller's context. context.Cause calls Value to find out why that context was cancelled.
+	// Look the key up in the context of the code that began the transaction. context.Cause needs this lookup to find
+	// the cause of a cancellation.
 	return c.Context.Value(key)
 }
 

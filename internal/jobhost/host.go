@@ -7,9 +7,9 @@ import (
 	"github.com/countersign/countersign/internal/isolation"
 )
 
-// AskAgain is the interval at which a claim must retry a job that is waiting to run alone in the process. The [Host]
-// starts no other jobs while such a job waits. If the retries stop, the Host assumes that another process has taken the
-// job, and lets other jobs start again.
+// AskAgain is how often a worker must try again to claim a job that has to run alone, because the job is suspected of
+// crashing processes. While these tries continue, the process starts no other jobs. If they stop, the [Host] assumes
+// that another process has taken the job, and lets other jobs start again.
 const AskAgain = time.Second
 
 // A Host decides which jobs may run at the same time in one process. It isolates jobs that are suspected of crashing a
@@ -24,8 +24,8 @@ type Host struct {
 	wake       func()
 }
 
-// OnRoom sets the callback that wakes claims whose jobs were not allowed to run alongside the running jobs. The host
-// calls it when a job finishes and those jobs may now be able to start.
+// OnRoom sets the callback that wakes waiting claims when a job finishes. The Host calls it only if it has refused to
+// start a job alongside the running ones, and that job may now be able to start.
 func (h *Host) OnRoom(wake func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -42,8 +42,8 @@ func (h *Host) enter(risk isolation.Risk, patience time.Duration) bool {
 	verdict := h.state(now, patience).Decide(risk)
 	switch {
 	case verdict == isolation.Wait:
-	// Reserve the process for the job that must run alone. Do so even if that job may start now, because its claim may
-	// release the job and select jobs again.
+	// This job must run alone, so keep other jobs from starting for a while. Do so even if the job can start now: the
+	// claim may drop its selected jobs and select again, and no other job must start in between.
 	case risk == isolation.Alone:
 		h.drainUntil = now.Add(3 * AskAgain)
 	default:
@@ -146,9 +146,11 @@ func (l *Link) Start(job Job) (done func()) {
 	return func() { l.host.Load().finish(risk) }
 }
 
-// Enter counts a job as running in this process, for a job that is leased to the worker when it is enqueued, without a
-// claim. The job must not be suspected of crashing processes. ok is false if the process is reserved for a job that
-// must run alone. Otherwise call done when the job's outcome is stored.
+// Enter adds one job to this process's count of running jobs. Use it for a job that the worker gets directly when the
+// job is enqueued, without a claim. The job must not be suspected of crashing processes.
+//
+// ok is false if the job may not start, because another job must run alone in the process. Otherwise call done when the
+// job's outcome is stored.
 func (l *Link) Enter() (done func(), ok bool) {
 	host := l.host.Load()
 	return func() { host.finish(isolation.Ordinary) }, host.enter(isolation.Ordinary, 0)

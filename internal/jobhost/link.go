@@ -26,9 +26,11 @@ type Link struct {
 	host      atomic.Pointer[Host] // counts the jobs running in this process; nil before the first claim
 	// observer says that the link is used only to learn of cancelled jobs. Jobs that are claimed with it don't count as
 	// running in this process.
-	observer  bool
-	start     func(func(ctx context.Context)) // starts a goroutine that the worker waits for; nil before SetRun
-	isStopped atomic.Bool                     // the worker has stopped claiming jobs
+	observer bool
+	// start runs a function in a new goroutine, which the worker waits for when it shuts down. start is nil until
+	// [Link.SetRun] is called.
+	start     func(func(ctx context.Context))
+	isStopped atomic.Bool // the worker has stopped claiming jobs
 
 	mu sync.Mutex
 	// admitted has the jobs that the current claim has allowed to start, but that the worker has not started yet. They
@@ -37,8 +39,8 @@ type Link struct {
 	admitted map[Job]isolation.Risk
 	backlogs Backlogs // finds the due jobs that the last claim has left unclaimed; can be nil
 	leases   Leases   // finds the worker's leases if the reply to a claim is lost
-	// guards are callbacks that the worker calls before it starts each job of the current claim. They give a store in
-	// another process a way to stop the job's handler.
+	// guards let a remote store (one in another process) stop running job handlers. They are callbacks that the store
+	// registers during a claim. The worker passes each job's handler to them before it starts the job.
 	guards []Guard
 	report *Report // the store's hints on when to claim next, from the current claim, or nil
 	slots  Slots   // the worker's capacity during the current claim
@@ -60,17 +62,20 @@ func NewLink(connected func(Cancellations)) *Link {
 	return &Link{connected: connected, admitted: map[Job]isolation.Risk{}}
 }
 
-// NewObserver returns a link whose only use is to tell its holder which jobs were cancelled. Jobs that are claimed with
-// this link don't count as running in this process when the [Host] decides which jobs may run together.
+// NewObserver returns a [Link] (a side channel to the store) that only reports cancelled jobs. Unlike an ordinary link,
+// it does not add the claimed jobs to this process's count of running jobs.
 func NewObserver(connected func(Cancellations)) *Link {
 	return &Link{connected: connected, observer: true}
 }
 
-// Connect attaches the worker's link to a store's [Host], which counts the jobs running in this process. The store
-// calls Connect for each claim, and uses the returned link for that claim.
+// Connect attaches a worker's link to host, the store's counter of the jobs running in this process. The store calls
+// Connect for each claim, and counts the claimed jobs through the returned link.
 //
-// The result is l, or nil if the claim's jobs must not be counted. It is nil if l is nil, or comes from [NewObserver].
-// It is also nil if l is already attached to another store, which a user's store wrapper can cause.
+// Connect normally returns l. It returns nil, so that no jobs are counted, in these cases:
+//
+//   - l is nil.
+//   - l comes from [NewObserver], and so only reports cancelled jobs.
+//   - l is already attached to another store, which a user's store wrapper can cause.
 func (l *Link) Connect(host *Host, cancellations Cancellations) *Link {
 	if l == nil {
 		return nil
@@ -88,12 +93,13 @@ func (l *Link) Connect(host *Host, cancellations Cancellations) *Link {
 type Slots struct {
 	// Total is the maximum number of jobs that the worker runs at once.
 	Total int
-	// Free returns how many jobs the worker could start now. The store may lease that many, even if the claim request
-	// has asked for fewer in its field Max, because jobs can finish while a claim waits. Free is nil if the request has
-	// passed through a user's store wrapper, which may rely on Max as a limit.
+	// Free returns how many more jobs the worker could start now. Jobs can finish while a claim waits, so this number
+	// can exceed Max, the limit in the claim request. The store may then lease more than Max jobs.
+	//
+	// Free is nil if a user's store wrapper has forwarded the request, because the wrapper may rely on Max.
 	Free func() int
-	// Intake lets the store lease a job to the worker while it enqueues the job, without a claim. Such jobs use up the
-	// worker's capacity, so a claim that is waiting meanwhile may find no room left. Intake can be nil.
+	// Intake is the worker's interface for getting newly enqueued jobs directly, without a claim. These jobs fill the
+	// worker's free slots, so a waiting claim uses Intake to ask how many jobs it may still lease. Intake can be nil.
 	Intake Intake
 }
 
@@ -114,20 +120,20 @@ func (l *Link) Slots() Slots {
 	return l.slots
 }
 
-// A Limit identifies a concurrency restriction that can keep due jobs of a queue waiting. It is either the concurrency
-// limit of a job kind (Trigger), or an order key (OrderKey), whose jobs run one at a time.
+// A Limit identifies a concurrency limit that can keep due jobs waiting. Either Trigger or OrderKey is set. Trigger
+// names a job kind that has a maximum concurrency. OrderKey names a group of jobs that run one at a time.
 //
-// Only one of the two fields is set, because an order key can span kinds: a failed job shares its key with the job that
-// compensates for the failure.
+// An order key has no Trigger, because its jobs can be of different kinds, such as a failed job and the job that
+// compensates for it.
 type Limit struct {
 	Scope    countersign.Scope
 	Trigger  string
 	OrderKey string
 }
 
-// NamedLimits is a placeholder [Limit] for all named limits together. A named limit is a concurrency or rate limit that
-// several job kinds can share. The worker does not tell these limits or their keys apart. So when a job with any named
-// limit ends, the worker assumes that jobs waiting for any named limit may now start.
+// NamedLimits is a single [Limit] value that stands for every named limit. A named limit is a concurrency or rate limit
+// that several job kinds can share. The worker does not track each one separately. When a job under any named limit
+// ends, the worker assumes that all named limits may have room again.
 var NamedLimits = Limit{}
 
 // A Report is what the store has learnt about the queue during a claim, besides the leased jobs. A busy worker, which
@@ -146,9 +152,12 @@ type Report struct {
 	// limit, or an order key, whose jobs run one at a time. The entry [NamedLimits] stands for any limit that several
 	// kinds share.
 	Full map[Limit]bool
-	// Fragile is the set of leased jobs whose completion the worker must store at once, and not in a later batch.
-	// Losing their completion in a crash would cost more than a retry. A job is in the set if it is in its last
-	// attempt, runs isolated from other jobs, or compensates for a failed job.
+	// Fragile is the set of leased jobs whose completion the worker must write at once, without batching. If a crash
+	// lost that write, the harm would be greater than an ordinary retry. The set has:
+	//
+	//   - jobs in their last attempt,
+	//   - jobs that run isolated because they are suspected of crashing a process, and
+	//   - jobs that compensate for a failed job.
 	Fragile map[Job]bool
 }
 
@@ -178,8 +187,8 @@ func (l *Link) TakeReport() *Report {
 // notification arrives. Call leave to unsubscribe when you stop waiting.
 type Listen func() (woken <-chan struct{}, leave func())
 
-// OfferHurry saves the function with which the worker subscribes to notifications of urgent due jobs. An example is a
-// job whose result a caller is waiting for. A notification makes the worker end its pause between two claims early. The
+// OfferHurry gives the worker a way to learn that an urgent job is due, such as one whose result a caller is waiting
+// for. listen subscribes to these notifications. On a notification, the worker stops pausing and claims at once. The
 // store calls OfferHurry for each claim.
 func (l *Link) OfferHurry(listen Listen) {
 	if l == nil {
@@ -230,8 +239,8 @@ func (l *Link) OfferLeases(leases Leases) {
 	l.leases = leases
 }
 
-// Leases returns the lookup with which the worker finds its leased jobs after the reply to a claim was lost. The store
-// provides that lookup with [Link.OfferLeases]. Before that, the result is the zero value.
+// Leases returns a way for the worker to ask the store which jobs are leased to it. The worker needs this when the
+// reply to a claim was lost. The result is the zero value until the store has called [Link.OfferLeases].
 func (l *Link) Leases() Leases {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,10 +1,10 @@
-// Package jobstep has what workers, workflows (flows), the storage engine and package ops share about steps, the parts
-// of a job whose results are stored so that a retry skips them.
+// Package jobstep defines the names and formats under which workflow steps are stored. A step is a part of a job whose
+// result is saved, so that a retry skips it. Workers, workflows, the storage engine and package ops share these
+// definitions. All names here are stored in the database, so they must not change.
 //
-// A step is stored as an effect receipt (the record of an action's first committed outcome) with a reserved name. A
-// call, which is a step that must not happen twice, also has a record in the ledger, the store's table of message
-// deliveries. A second receipt, the call's [Note], says whether the call may have happened. All names here are stored
-// in the database, so they must not change.
+// A step's result is stored as a receipt (a record of package receipt) with a reserved name. A step that calls another
+// system and must not happen twice has two more records. One is in the ledger, the store's table of message deliveries.
+// The other is a second receipt, the [Note], which says whether the call may have happened.
 //
 // Only workflows write steps. Before storage format 8 other jobs did too, and their steps are still shown, pruned and
 // erased.
@@ -27,17 +27,19 @@ type Kind string
 
 // The kinds of records (receipts) that are stored for the steps of a job.
 const (
-	Result Kind = "step"  // the value that a step has returned, including a step that calls another system
-	Sleep  Kind = "sleep" // the duration of a job's sleep, in nanoseconds; workflows store no such record
-	Call   Kind = "call"  // a [Note] on whether a step may already have called another system
+	Result Kind = "step" // the value that a step has returned, including a step that calls another system
+	// Sleep is the kind of record that holds how long a job sleeps, in nanoseconds. Only data from older releases has
+	// it, because workflows don't write it.
+	Sleep Kind = "sleep"
+	Call  Kind = "call" // a [Note] on whether a step may already have called another system
 )
 
 const (
 	effectPrefix = "countersign/"
 	keyTag       = "countersign/step-key/v1"
 
-	// CallPrefix begins the key under which the delivery ledger (the store's table of message deliveries) tracks a
-	// call, a workflow step that must not happen twice.
+	// CallPrefix begins the key of a workflow step that must not happen twice. The store tracks such steps in its table
+	// of message deliveries, and the prefix tells them apart from messages.
 	CallPrefix = "countersign.call:"
 
 	// ApplicationNamespace is the reserved namespace that stores the steps of jobs in the application-wide queue. All
@@ -45,8 +47,8 @@ const (
 	ApplicationNamespace = "countersign.application"
 )
 
-// Namespace returns the namespace (a tenant's part of the store) in which the jobs of the queue scope store the results
-// of their steps.
+// Namespace returns the namespace (a named part of the store) that holds the step results of the jobs in a queue. scope
+// identifies that queue.
 func Namespace(scope countersign.Scope) countersign.Namespace {
 	if scope.Application {
 		return countersign.Namespace{EventStore: scope.EventStore, Name: ApplicationNamespace}
@@ -86,15 +88,15 @@ func Parse(effect string) (kind Kind, name string, ok bool) {
 // reserved too.
 func IsReservedEffect(effect string) bool { return strings.HasPrefix(effect, effectPrefix) }
 
-// IsStep reports whether key identifies a receipt (a stored outcome) that the library has written for a job's step or
-// for a workflow's history, and not one of the user's own.
+// IsStep reports whether key identifies a stored workflow step, or another entry of a workflow's history. The library
+// stores these as receipts (saved outcomes of actions), alongside the receipts that users write.
 func IsStep(key receipt.Key) bool {
 	_, _, ok := Parse(key.Effect)
 	return ok && isJobID(key.Occurrence)
 }
 
-// CallKey returns the key under which the delivery ledger (the store's table of message deliveries) tracks a call, a
-// workflow step that must not happen twice. job is the job's id, and name is the step's name.
+// CallKey returns the key of a workflow step that must not happen twice. The store tracks the step under this key in
+// its table of message deliveries. job is the job's id, and name is the step's name.
 func CallKey(job, name string) string { return CallPrefix + job + "/" + name }
 
 // ParseCallKey returns the job id and the step name in a key from [CallKey]. ok is false for any other key, such as
@@ -121,9 +123,10 @@ const globalIDTag = "countersign/occurrence-global/v1"
 // GlobalID returns the idempotency key under which other systems know a job: a hash of the store's id and the job's id.
 func GlobalID(storeID, job string) string { return digest.Of(globalIDTag, storeID, job) }
 
-// IsRandomID reports whether a job's idempotency id looks like the random ids that the library generates with
-// [crypto/rand.Text]. The store may skip its duplicate check only for such an id. An id of another form may be a
-// duplicate, even if a store wrapper or a remote client flags it as random.
+// IsRandomID reports whether a job's idempotency id has the format of [crypto/rand.Text], with which the library
+// generates random ids. An enqueue request can flag its id as random, so that the store skips the check for duplicates.
+// The store must trust that flag only if IsRandomID is true, because a store wrapper or a remote client can set it
+// wrongly.
 func IsRandomID(id string) bool {
 	const alphabet, shortest = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567", 26
 	return len(id) >= shortest && strings.Trim(id, alphabet) == ""

@@ -204,12 +204,12 @@ func AppendNumber(dst, raw []byte) []byte {
 	return appendSum(dst, exponent, shift)
 }
 
-// longExponent is the length, in digits, from which a JSON number's exponent is too long for int64 arithmetic.
-// [appendSum] adds to such an exponent digit by digit.
+// longExponent is the number of digits at which the exponent of a JSON number may no longer be safe for int64
+// arithmetic. For an exponent of this length or more, [appendSum] does its addition digit by digit.
 const longExponent = 18
 
-// appendSum appends exponent + shift in decimal. exponent is the text after a number's "e", and can have any length.
-// The magnitude of shift is at most the length of the document.
+// appendSum adds shift to the exponent of a JSON number, and appends the sum to dst in decimal. exponent is the text
+// after the number's "e", and can have any length. The absolute value of shift is at most the JSON document's length.
 func appendSum(dst, exponent []byte, shift int) []byte {
 	negative := false
 	if len(exponent) > 0 && (exponent[0] == '-' || exponent[0] == '+') {
@@ -229,8 +229,8 @@ func appendSum(dst, exponent []byte, shift int) []byte {
 		}
 		return strconv.AppendInt(dst, n+int64(shift), 10)
 	}
-	// Write the sign of the sum first. It is the exponent's sign, because such a long exponent has a greater magnitude
-	// than any shift.
+	// exponent + shift has the same sign as the exponent, because an exponent with this many digits is larger in
+	// magnitude than any shift. Write that sign first.
 	if negative {
 		dst = append(dst, '-')
 		shift = -shift

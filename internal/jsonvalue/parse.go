@@ -442,8 +442,8 @@ func (t *Tree) name(start, end int, escaped bool) {
 	t.pending.NameStart, t.pending.NameEnd, t.pending.NameEscaped = int32(start), int32(end), escaped
 }
 
-// fewNodes is the length below which a Tree's Nodes slice grows by plain append. A longer slice grows to its estimated
-// final size in one allocation, because repeated appends would allocate five times as much memory.
+// fewNodes is the number of parsed JSON values up to which Tree.Nodes grows by plain append. After that, the slice is
+// allocated once at its estimated final size, because repeated appends would allocate five times as much memory.
 const fewNodes = 32
 
 // maxValues returns an upper bound for the number of JSON values in rest, the unparsed remainder of a valid document.
@@ -517,7 +517,8 @@ func (t *Tree) shadow(object int32) {
 	for c := first; c < end; c = t.Nodes[c].Next {
 		name := t.Name(c, t.names[0])
 		if t.Nodes[c].NameEscaped {
-			t.names[0] = name // save the buffer with the unescaped name for reuse, because it may have grown
+			// Unescaping the member's name may have reallocated the scratch buffer. Keep the new buffer for reuse.
+			t.names[0] = name
 		}
 		slot := int(maphash.Bytes(seed, name) & uint64(size-1))
 		for table[slot] != 0 && !t.sameName(table[slot], c) {

@@ -7,12 +7,12 @@ import "reflect"
 // so does store.Wrapper. Go promotes the Carrier's unexported method to each type that embeds one of these.
 type Carrier struct {
 	port Port // the storage engine's internal API; nil if the store is not built on package engine
-	// isChecked marks one of the library's own store wrappers, made with [Pass]. [CheckWrapper], which rejects wrappers
-	// that hide the storage engine, accepts such a wrapper without looking inside.
+	// isChecked exempts a store wrapper from [CheckWrapper], the check that a wrapper does not hide the storage
+	// engine's internal API. [Pass] sets it, for the library's own wrappers.
 	isChecked bool
 	layer     layer
-	// host is the type that has created this Carrier, engine.Store or engine.Tx. It is nil in the Carrier of any other
-	// type, such as a wrapper.
+	// host is the type of the struct that this Carrier was made for: the storage engine's Store or Tx. It is nil in a
+	// Carrier that was made for a wrapper.
 	host reflect.Type
 }
 
@@ -21,9 +21,12 @@ type Carrier struct {
 type layer int
 
 const (
-	// builtIn means that no user or third-party code can intercept calls to the store or transaction. It applies to the
-	// storage engine's own Store and Tx, to a database backend that is marked with [Unwrapped], and to the
-	// store.Database of such a backend.
+	// builtIn means that a store or transaction consists only of this library's code, so nobody else can intercept its
+	// calls. That is true of:
+	//
+	//   - the storage engine's own Store and Tx,
+	//   - a database backend that embeds the marker [Unwrapped], and
+	//   - the store.Database of such a backend.
 	builtIn layer = iota
 	outside       // a database backend that embeds the storage engine but not [Unwrapped], such as a third party's
 	wrapped       // a user's wrapper around a store or transaction, which may intercept its calls
@@ -35,11 +38,11 @@ func (c Carrier) carried() Carrier { return c }
 // so that other packages of the library can get p from them with [Of]. Host is the embedding type.
 func Carry[Host any](p Port) Carrier { return Carrier{port: p, host: reflect.TypeFor[Host]()} }
 
-// Unwrapped is a marker that a database backend of type T embeds to declare that it hides none of the storage engine's
-// data. The library may then bypass the backend's methods, and call the engine directly.
+// Unwrapped is a marker that allows the library to skip a database backend's methods, and call the storage engine
+// directly. A backend of type T embeds Unwrapped[T] to promise that its methods hide none of the engine's data.
 //
-// The marker counts only for T itself. A user's wrapper that embeds the backend has another type, and so is never
-// bypassed.
+// The marker counts only for T itself. A user's wrapper that embeds the backend has another type, so its methods are
+// never skipped.
 type Unwrapped[T any] struct{}
 
 func (Unwrapped[T]) unwrappedType() reflect.Type { return reflect.TypeFor[T]() }
@@ -48,13 +51,16 @@ func (Unwrapped[T]) unwrappedType() reflect.Type { return reflect.TypeFor[T]() }
 // records that a user's wrapper may intercept calls.
 func Wrap(db any) Carrier { return Carrier{port: Of(db), layer: wrapped} }
 
-// Copy returns a Carrier that gives the same access to the storage engine's internal API as the store db does. It is
-// for the library's own types that only forward calls to db. Such a type counts as a user's wrapper only if db does.
+// Copy returns a Carrier that exposes the storage engine's internal API behind the store db. A library type that only
+// forwards calls to db embeds the result. [IsUnwrapped], the check for user code around a store, then gives the same
+// answer for that type as for db.
 func Copy(db any) Carrier { return Carrier{port: Of(db), layer: layerOf(db)} }
 
-// Pass returns the Carrier that one of the library's own wrappers around the store db embeds. It gives access to the
-// storage engine's internal API behind db. It also exempts the wrapper from [CheckWrapper], which rejects wrappers that
-// hide the engine. So use Pass only if db has passed that check, or needs none.
+// Pass returns a Carrier that exposes the storage engine's internal API behind the store db. One of the library's own
+// wrappers around db embeds the result.
+//
+// That wrapper then skips [CheckWrapper], the check that a wrapper does not hide the internal API. So use Pass only if
+// db has passed that check, or needs none.
 func Pass(db any) Carrier { return Carrier{port: Of(db), layer: wrapped, isChecked: true} }
 
 func carrierOf(db any) Carrier {
@@ -62,7 +68,9 @@ func carrierOf(db any) Carrier {
 	if !ok {
 		return Carrier{}
 	}
-	defer func() { _ = recover() }() // ignore the panic if db is or embeds a nil *Store; other calls reject such a db
+	// Return the zero Carrier if db is a nil *Store or embeds one, which makes the call below panic. Other calls reject
+	// such a db.
+	defer func() { _ = recover() }()
 	return c.carried()
 }
 
@@ -101,10 +109,12 @@ func OfBackend(db any) Port {
 	return Of(db)
 }
 
-// layerOf reports whether the store or transaction db is the library's own, a third-party backend, or a user's wrapper.
-// A type that embeds engine.Store or engine.Tx directly and lacks the [Unwrapped] marker counts as a third-party
-// backend. layerOf must check the dynamic type of db, because a wrapper that embeds a backend inherits the backend's
-// [Carrier], and so would look like that backend.
+// layerOf classifies the store or transaction db as the library's own, a third-party database backend, or a user's
+// wrapper. A third-party backend is a type that embeds engine.Store or engine.Tx directly, without the marker
+// [Unwrapped].
+//
+// layerOf inspects the type of db by reflection. The embedded [Carrier] alone can't tell a backend from its wrapper,
+// because the wrapper inherits the backend's Carrier.
 func layerOf(db any) layer {
 	c := carrierOf(db)
 	if c.port == nil {
@@ -122,15 +132,15 @@ func layerOf(db any) layer {
 	return wrapped
 }
 
-// markOf returns the type of the database backend in db that has allowed the library to bypass its methods, or nil if
-// there is none. A backend of type T allows that by embedding the marker [Unwrapped] with T as its type argument.
+// markOf returns T if the store db embeds Unwrapped[T], directly or indirectly, and nil otherwise. With that marker, a
+// database backend of type T allows the library to skip its methods and call the storage engine directly.
 func markOf(db any) reflect.Type {
 	marked, ok := db.(interface{ unwrappedType() reflect.Type })
 	if !ok {
 		return nil
 	}
-	// Return nil if the call below panics. It does so if db embeds the marked backend as a nil pointer, and uses
-	// another embedded store instead.
+	// Return nil if unwrappedType panics. That happens if db inherits the method through an embedded pointer that is
+	// nil.
 	defer func() { _ = recover() }()
 	return marked.unwrappedType()
 }

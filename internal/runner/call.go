@@ -83,13 +83,14 @@ const (
 	asideGrace = time.Second // how long CallAside waits for a handler after the caller's context has ended
 )
 
-// Watchdog calls giveUp if a handler that starts now does not return in time. Call stop when the handler has returned.
+// Watchdog calls giveUp if a handler runs for too long. Call Watchdog just before the handler starts, and call stop
+// when the handler has returned.
 //
-// The handler may run for limit plus [Overtime]. If ctx ends before that, the handler may instead run for grace from
-// that moment. giveUp is called at most once, in its own goroutine, and stop does not wait for it.
+// The time allowed is limit plus [Overtime]. If ctx ends earlier, the deadline becomes grace after the end of ctx.
+// giveUp is called at most once, in its own goroutine, and stop does not wait for it.
 func Watchdog(ctx context.Context, limit, grace time.Duration, giveUp func()) (stop func()) {
-	// isOver is set once giveUp or stop was called. It is needed because the end of ctx can restart the timer after the
-	// timer has fired or was stopped.
+	// isOver is set once giveUp or stop was called, so that giveUp is not called after that. Stopping the timer is not
+	// enough, because the end of ctx can restart it.
 	var isOver atomic.Bool
 	overdue := timer.AfterFunc(limit+Overtime, func() {
 		wasOver := isOver.Swap(true)
@@ -153,8 +154,8 @@ func (h *HandOver) Call(handler func(ctx context.Context) error) (err error) {
 	}
 	defer func() { h.handOver(err) }() // if the handler calls runtime.Goexit, continue in a new goroutine
 	Call(h.ctx, h.limit, &err, handler)
-	// If the timer has fired just as the handler returned, treat this handler as stuck. Otherwise the timer's callback
-	// could run late, and abandon the next handler by mistake.
+	// Stop the timer that detects a stuck handler. If it has already fired, treat this handler as stuck, although it
+	// has just returned. Otherwise the timer's callback could run late, and abandon the next handler by mistake.
 	if hasFired := !h.overdue.Stop(); hasFired {
 		h.handOver(ErrStuck)
 	}
@@ -186,11 +187,11 @@ func ForHandler(ctx context.Context) context.Context {
 // message or job.
 func IsForHandler(ctx context.Context) bool { return handlertx.CallerOf(ctx).IsHandler }
 
-// InLeasedTx runs body in a transaction that the database server may abort at the deadline of ctx. inTx begins that
-// transaction. Use InLeasedTx for leased work, which another process may take over after the deadline.
+// InLeasedTx calls inTx to run body in a transaction, and allows the database server to abort that transaction at the
+// deadline of ctx. Use it for work under a lease, which another process may take over after the deadline.
 //
-// The permission to abort ([handlertx.Caller].IsLeased) is removed from the context of body, because the lease does not
-// cover transactions that a handler begins on another store.
+// If body begins a transaction on another store, that server gets no such permission ([handlertx.Caller].IsLeased),
+// because the lease does not cover that transaction.
 func InLeasedTx[T any](
 	ctx context.Context,
 	inTx func(ctx context.Context, body func(ctx context.Context, tx T) error) error,
@@ -230,9 +231,9 @@ func isStarved(waits *handlertx.Waits, err error) bool {
 // held. That would happen in each attempt.
 func (s *Starvation) IsOwnFault() bool { return s.waits.ForItself.Load() }
 
-// InBackground returns a context whose transactions count as background work. They wait for the database in the same
-// queue as the transactions of jobs, so that a backlog can't fill the wait queue of foreground requests. The caller
-// must limit how many handlers it runs. A context from [Starvation.Watch] already counts as background work.
+// InBackground returns a context that marks its transactions as background work, like those of job handlers. Background
+// transactions wait for the database in a separate queue, so that they can't fill the queue of the application's other
+// requests. The caller must limit how many it runs at once. A context from [Starvation.Watch] already has this mark.
 func InBackground(ctx context.Context) context.Context {
 	if handlertx.CallerOf(ctx).Waits != nil {
 		return ctx

@@ -109,7 +109,9 @@ func (l *Lease) keep() {
 	if l.expiry == nil && !l.isClosed {
 		l.expiry = timer.AfterFunc(l.left(), l.expire)
 	}
-	pause := l.untilRenewal() // the time until the next renewal; positive if the lease was renewed meanwhile
+	// pause is the time until the next lease renewal is due. It is positive if the lease was renewed after this timer
+	// was set.
+	pause := l.untilRenewal()
 	l.mu.Unlock()
 	failed := pause <= 0 && l.held.Err() == nil && !l.renew(l.held)
 	if failed {
@@ -118,7 +120,9 @@ func (l *Lease) keep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if failed && l.held.Err() == nil && l.joined.Load() && l.isStalled() {
-		pause = min(pause, stallPoll) // retry the renewal soon, because other writers will have to wait for it
+		// A transaction of this process blocks the lease renewal with the database's write lock. Retry soon, because
+		// once the lock is free, other writers wait until the lease is renewed.
+		pause = min(pause, stallPoll)
 	} else {
 		l.stall.Load().leave(l)
 	}
@@ -234,8 +238,8 @@ func Urgent(ctx context.Context) context.Context {
 	return context.WithValue(ctx, urgencyKey{}, urgency{isUrgent: true})
 }
 
-// NotUrgent returns a context whose requests wait for the database in the normal order, even if [Urgent] has given ctx
-// priority. Use it for a request that would delay urgent ones, such as lease renewals.
+// NotUrgent undoes [Urgent]: requests with the returned context get no priority when they wait for the database. Use it
+// for a request that may wait long for a lock, so that it does not hold a connection that lease renewals need.
 func NotUrgent(ctx context.Context) context.Context {
 	return context.WithValue(ctx, urgencyKey{}, urgency{})
 }
@@ -248,21 +252,22 @@ const (
 	// catchUpTime limits how long delayed lease renewals have priority over other writers. It counts from the moment
 	// when the transaction that blocked the renewals frees the database's write lock.
 	catchUpTime = time.Second
-	// stallPoll is how often a lease whose renewal is blocked by the database's write lock checks whether it still is.
+	// stallPoll is the interval at which a lease checks again while the database's write lock blocks its renewal.
 	stallPoll = 50 * time.Millisecond
 )
 
-// A Stall keeps leases alive while a user's transaction in this process holds the only write lock of a database. The
-// leases can't be renewed meanwhile, but nobody can take them over either. After the transaction, their renewals go
-// before other writers. The zero value is ready to use.
+// A Stall keeps leases from expiring while a user's transaction in this process holds the database's only write lock,
+// as on SQLite. That lock blocks lease renewals, but it also keeps other workers from taking the jobs over. When the
+// transaction ends, the blocked renewals run before other writes. The zero value is ready to use.
 type Stall struct {
 	mu       sync.Mutex
 	began    time.Time       // when the latest user transaction got the database's write lock
 	locked   bool            // a user's transaction holds the database's write lock now
 	renewing map[*Lease]bool // the leases whose renewals are waiting for the database's write lock
-	late     map[*Lease]bool // the leases whose renewals the last user transaction blocked, until they are renewed
-	caughtUp chan struct{}   // closed when all lease renewals that the last user transaction blocked are done
-	deadline time.Time       // when other writers stop waiting for the delayed lease renewals
+	// late has the leases that still need renewing because the last user transaction held the database's write lock.
+	late     map[*Lease]bool
+	caughtUp chan struct{} // closed when all lease renewals that the last user transaction blocked are done
+	deadline time.Time     // when other writers stop waiting for the delayed lease renewals
 }
 
 // Join registers a lease renewal that waits for the database's write lock, so that the lease does not expire meanwhile.
@@ -323,8 +328,9 @@ func (s *Stall) End() {
 	s.locked = false
 }
 
-// AwaitRenewals waits, for at most a second, for the lease renewals that the last user transaction has delayed by
-// holding the write lock. A claim that ran before those renewals would find their leases expired, and take them over.
+// AwaitRenewals waits up to a second for overdue lease renewals to finish. These are the renewals that the last user
+// transaction has blocked by holding the database's write lock. Without this wait, a claim could find the leases
+// expired, and take over jobs that are still running.
 func (s *Stall) AwaitRenewals(ctx context.Context) {
 	s.mu.Lock()
 	anyLate := len(s.late) > 0
@@ -341,9 +347,9 @@ func (s *Stall) AwaitRenewals(ctx context.Context) {
 	}
 }
 
-// protects reports whether lease l must stay alive although its time is up at expiry. That is the case while its
-// renewal is blocked by a transaction that got the database's write lock before expiry. The protection lasts up to
-// [catchUpTime] beyond that transaction. s can be nil.
+// protects reports whether the lease l stays valid past expiry, its normal end. It does if a transaction took the
+// database's write lock before expiry, and the lease's renewal is waiting for that lock. After the transaction ends,
+// the lease stays valid for at most [catchUpTime]. s can be nil.
 func (s *Stall) protects(l *Lease, expiry time.Time) bool {
 	if s == nil {
 		return false

@@ -62,9 +62,11 @@ func WithGrace(ctx context.Context, grace time.Duration) (context.Context, conte
 // Retry is a policy for retrying the write that stores a handler's result. With the zero value, [Retry.Do] stops as
 // soon as its context ends, whether it is writing or pausing.
 type Retry struct {
-	// AttemptTimeout is the timeout of each write attempt. If it is not 0, the end of the caller's context does not
-	// cancel an attempt, and one last attempt follows if that context ends during a pause. Set it when writing under a
-	// [Lease], because the store may still accept the handler's result after the lease's context has ended.
+	// AttemptTimeout is the timeout of each write attempt. If it is not 0, attempts keep running after the caller's
+	// context has ended. If that context ends between two attempts, one last attempt is made.
+	//
+	// Set it when you write a handler's result under a [Lease]. The store may still accept the result after the lease's
+	// context has ended.
 	AttemptTimeout time.Duration
 
 	// FinishPause lets the pause between two write attempts run to its end even if the context ends. The store then has
@@ -132,9 +134,9 @@ func Sleep(ctx context.Context, d time.Duration) error {
 // the database may be at fault, so the Wait returns the store's error unchanged.
 const slowPoll = time.Second
 
-// A Wait polls the store until a condition is met or the context ends, and gives a timeout a helpful error text. The
-// store's own timeout error advises checking the database, which misleads if the condition just was not met in time. So
-// a Wait uses the text in its field Pending instead, unless the store was slow or has never answered.
+// A Wait polls the store until a condition is met or the context ends. On a timeout, its error has the text Pending,
+// which says what has not happened. The store's own timeout error would wrongly advise checking the database. That
+// error is kept only if the last poll was slow, or no poll has succeeded.
 type Wait struct {
 	// Pending is the error text for a wait that times out. It says what has not happened, such as "eventlog: no event
 	// has come".
@@ -143,9 +145,9 @@ type Wait struct {
 	hasAnswer bool // at least one poll of the store has succeeded during this wait
 }
 
-// Look calls poll once, and returns its error. poll must read the store without blocking. If poll fails because ctx has
-// ended, the error gets the text w.Pending, which says what the caller was waiting for. The error stays unchanged if
-// the store was slow or has never answered.
+// Look calls poll once, and returns its error. poll must query the store without waiting for a change. If ctx ends and
+// makes poll fail, Look rewords the error with w.Pending, a description of what the caller is waiting for. It keeps the
+// original error if the database may be at fault: this poll was slow, or no earlier poll has succeeded.
 func (w *Wait) Look(ctx context.Context, poll func() error) error {
 	wasOver := ctx != nil && ctx.Err() != nil
 	began := time.Now()
@@ -175,8 +177,8 @@ type Condition struct {
 	// ==.
 	KeepsContextError bool
 
-	// Store is the store or transaction that Check reads. If it is a transaction and the wait times out, the error adds
-	// that nobody else sees the transaction's writes yet.
+	// Store is the store or transaction that Check queries. It only affects the text of a timeout error. For a
+	// transaction, that text reminds the user that other connections can't see uncommitted writes.
 	Store any
 }
 
@@ -215,11 +217,11 @@ func (w *Wait) poll(ctx context.Context, c Condition) error {
 	}
 }
 
-// StillPending rewords a timeout or cancellation error to say what the caller was waiting for. If the end of ctx has
-// caused err, the result has the text pending. Otherwise err is returned unchanged.
+// StillPending rewords err with the text pending, which says what the caller was waiting for. It does so only if err
+// was caused by the timeout or cancellation of ctx. Other errors are returned unchanged.
 //
-// The result still matches err in [errors.Is] and [errors.As]. But it unwraps to the context's error, so that a log of
-// the whole error chain does not blame the store for an ordinary timeout.
+// [errors.Is] and [errors.As] still find err in the result. But Unwrap returns the context's error, so that logs don't
+// blame the store for an ordinary timeout.
 func StillPending(ctx context.Context, pending string, err error) error {
 	if err == nil || ctx == nil || ctx.Err() == nil || !errors.Is(err, ctx.Err()) {
 		return err
@@ -257,9 +259,9 @@ func ExplainWaitInTx(err error) error {
 	return &waitInTxError{ofStore: err}
 }
 
-// A waitInTxError says that a call can't wait for other work inside a transaction. It matches the store's original
-// error, ofStore, in [errors.Is] and [errors.As]. It has no Unwrap method, so that logs don't show the misleading
-// advice in the original error's text.
+// A waitInTxError is returned when a call that waits, for example for a job's result, is made inside a transaction. It
+// replaces ofStore, the store's error for nested transactions, which [errors.Is] and [errors.As] still match. It has no
+// Unwrap method, so that logs omit the text of ofStore, whose advice does not apply to a waiting call.
 type waitInTxError struct{ ofStore error }
 
 func (e *waitInTxError) Error() string {

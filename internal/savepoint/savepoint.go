@@ -1,13 +1,13 @@
-// Package savepoint lets once.In, which runs a message's handler inside the caller's transaction, roll back the
-// handler's writes while that transaction continues.
+// Package savepoint tracks the savepoints under which message handlers run. The function once.In runs a handler inside
+// the caller's transaction. A savepoint lets it roll back the handler's writes while that transaction continues.
 //
-// The driver of an open transaction creates savepoints through [driver.Savepointer]. The storage engine wraps that
-// interface in a [Stack], which checks that the calls of once.In nest. once.In gets the Stack from the transaction's
+// The database driver creates savepoints through [driver.Savepointer]. The storage engine wraps that interface in a
+// [Stack], which checks that calls of once.In are properly nested. once.In gets the Stack from the transaction's
 // internal API, in package port.
 //
-// On a database without savepoints, the engine returns a stand-in for a savepoint, whose rollback aborts the whole
-// transaction. If the handler has rejected its message for good, that rejection must still be stored. So the stand-in
-// also implements once.Database[once.Tx], through which once.In stores the rejection so that it survives the abort.
+// On a database without savepoints, the engine returns a fake savepoint, whose rollback aborts the whole transaction.
+// But if the handler has permanently rejected its message, that rejection must still be stored. So the fake savepoint
+// also implements once.Database[once.Tx], which stores the rejection in a way that survives the abort.
 package savepoint
 
 import (
@@ -19,9 +19,9 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// Late is an interface for finding out whether a handler's rejection of a message has been committed, on a database
-// without savepoints. There the rejection is stored late, after once.In (which runs the handler) has returned. The
-// storage engine's substitute for a savepoint implements Late.
+// Late reports whether a handler's permanent rejection of a message has been committed. It is needed on a database
+// without savepoints, where the rejection is stored only after the call that ran the handler (once.In) has returned.
+// The fake savepoint that the storage engine uses on such a database implements Late.
 type Late interface {
 	Settlement() *countersign.Settlement
 }
@@ -62,8 +62,8 @@ func (s *Stack) Push(ctx context.Context) (context.Context, *Frame) {
 	return context.WithValue(ctx, s, s.top), s.top
 }
 
-// Top returns the frame of the innermost running call of once.In, or nil. Rolling back that call's savepoint also
-// undoes what the transaction writes now.
+// Top returns the frame of the innermost message handler that is running in the transaction, or nil if there is none.
+// The transaction's current writes are made under that handler's savepoint.
 func (s *Stack) Top() *Frame {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -64,7 +64,8 @@ type widened[Wide, Tx any] struct{ db Database[Tx] }
 // InTx runs body in a transaction of the wrapped database, and passes that transaction as the interface type Wide.
 func (w *widened[Wide, Tx]) InTx(ctx context.Context, body func(ctx context.Context, tx Wide) error) error {
 	return w.db.InTx(ctx, func(ctx context.Context, tx Tx) error {
-		wide, _ := any(tx).(Wide) // the assertion fails only for a nil interface, which stays nil
+		// Tx implements Wide, so this assertion fails only if tx is a nil interface value. wide is then nil too.
+		wide, _ := any(tx).(Wide)
 		return body(ctx, wide)
 	})
 }
