@@ -150,8 +150,9 @@ func (cl *Claimer) OpenKinds() *jobqueue.OpenKinds {
 	return &cl.intakes.kinds
 }
 
-// takes reports whether a new job of the kind in row can be leased to this worker without a claim: the worker handles
-// the kind, the row already has the worker's options for the kind, and no limit applies.
+// takes reports whether a new job can be leased to this worker as it is enqueued. row is the row of the job's kind. The
+// worker must handle that kind, no limit may apply, and the row must already store the options that the worker's code
+// gives the kind.
 func (in *intake) takes(queue countersign.Scope, row schema.QueueTriggerRow) bool {
 	isHandled := jobqueue.Covers(in.claim.Scope, queue) && slices.Contains(in.claim.Triggers, row.Trigger)
 	isCompensation := jobqueue.CompensatedKey(row.Key()) != row.Key()
@@ -160,12 +161,12 @@ func (in *intake) takes(queue countersign.Scope, row schema.QueueTriggerRow) boo
 	return isHandled && !isCompensation && len(in.claim.Limits[row.Trigger]) == 0 && jobqueue.IsOpen(row) && isCurrent
 }
 
-// Claim returns the claim request of the worker that holds the slot. The request has the worker name and the lease
-// duration for the new job.
+// Claim returns the request with which the reserved worker claims jobs. A job that is leased as it is enqueued takes
+// its worker name and lease duration from this request.
 func (s Slot) Claim() occurrence.ClaimOccurrences { return s.intake.claim }
 
-// Fits reports whether the job that is being enqueued can still be leased to the reserved worker, given a freshly read
-// row of the job's kind. It also caches that row.
+// Fits reports whether a new job can still be leased to the worker that was reserved for it. row is the row of the
+// job's kind, which the caller has just read. Fits also caches that row.
 func (s Slot) Fits(queue countersign.Scope, row schema.QueueTriggerRow) bool {
 	s.intake.claimer.intakes.kinds.Update(queue, row)
 	return s.intake.takes(queue, row)
@@ -290,8 +291,8 @@ func hasFirstLease(j *LeasedJob, row *schema.OccurrenceRow) bool {
 	return isSame && (row.Phase == schema.Leased && row.Epoch == j.Job.Epoch || row.IsStopping() && row.Epoch == j.Job.Epoch+1)
 }
 
-// A kindState is what [intake.Check] has read about one job kind: whether the kind is still free of limits, and which
-// of its jobs wait for a claim.
+// A kindState tells whether a job kind still has no limits, and which of its jobs are waiting to be claimed.
+// [intake.Check] reads it to decide whether a job that was leased as it was enqueued may start.
 type kindState struct {
 	queue  countersign.Scope
 	isOpen bool

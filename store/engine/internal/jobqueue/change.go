@@ -59,9 +59,9 @@ func QueueKey(keyMaker txn.KeyMaker, queue *table.Read[schema.QueueRow], scope c
 	return key, created
 }
 
-// ReplacementRoom is how many job numbers are left unused before a job with a unique key. Job numbers are timestamps
-// that order a queue. A job that replaces this job takes the highest unused number, and so keeps the same place in the
-// queue.
+// ReplacementRoom is how many job numbers are left unused before a job with a unique key, for jobs that later replace
+// it. Job numbers are timestamps that order a queue. A replacement takes the highest unused number, and so keeps the
+// old job's place in the queue.
 //
 // The gap puts the job's number 8 µs ahead of the clock, which is less than it takes to store the job.
 const ReplacementRoom = 1 << 13
@@ -79,9 +79,10 @@ func AssignNumber(added *queuerules.Item, queue int64, last uint64, now time.Tim
 	return schema.NewIDRow(queue, added)
 }
 
-// EndWait returns the decision that makes a waiting job due, because the event that it waits for has happened. Unlike
-// [queuerules.DecideWake], it also clears the stored reason of a wait in which the job periodically checks for the
-// event. It does so even if the job is already due for such a check.
+// EndWait returns the state change that makes a waiting job due, because the event that it waits for has happened.
+//
+// Some jobs become due periodically during their wait, to check for the event. For such a job, EndWait also clears the
+// stored wait reason, even if the job is already due. [queuerules.DecideWake] does not.
 func EndWait(i queuerules.Item, now time.Time) (queuerules.Decision, error) {
 	d, err := queuerules.DecideWake(i, now)
 	if err == nil && jobwait.Wait(d.Item.WaitReason).OutlastsDueTime() {

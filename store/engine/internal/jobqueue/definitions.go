@@ -16,13 +16,13 @@ import (
 // operators can change too. A claim applies a definition only if it differs from the stored one, and then changes only
 // the settings that the code has changed. For the settings in a tenant's own queue, see [TenantSettings].
 
-// CountAgain is a special value for the lease count in a job kind's row, which makes the next claim recount the kind's
-// leases. It is higher than any real count. It also shows that no job was claimed since the kind was configured.
+// CountAgain is stored in place of a job kind's lease count to make the next claim count the kind's leases. It is
+// higher than any real count. A row that still has this value has had no job claimed since the kind was configured.
 const CountAgain = math.MaxInt32 / 2
 
-// RateLimitRemoved marks a job kind whose rate limit was removed at run time, before any worker had stored the options
-// from its code. Without the marker, a removed limit would look like one that was never set. ConfigureTrigger stores it
-// in the column "defined", where it does not count as stored options.
+// RateLimitRemoved records that ConfigureTrigger has removed a job kind's rate limit before any worker registered the
+// kind's options. Without this marker, the limit would look as if it had never been set, and the first worker would
+// apply the rate limit from its code. The marker is stored in the column "defined", in place of the options.
 const RateLimitRemoved = `{"NoRateLimit":true}`
 
 // HasDefinition reports whether a definition (the options that a program's code gives a job kind) was ever applied to
@@ -32,8 +32,8 @@ func HasDefinition(row schema.QueueTriggerRow) bool {
 	return defined != "" && defined != RateLimitRemoved
 }
 
-// LacksDefinition reports whether a claim must apply its worker's definition of a job kind (the options in its code) to
-// the kind's row. That is so if the row has another definition, or if an older release has applied this one.
+// LacksDefinition reports whether a job kind's row needs updating with the options that the claiming worker's code
+// gives the kind. It is true if the row stores other options, or if an older release of the library stored these.
 func LacksDefinition(row schema.QueueTriggerRow, req occurrence.ClaimOccurrences) bool {
 	d, ok := req.Definitions[row.Trigger]
 	return ok && !HasApplied(row, schema.EncodeDefinition(d))
@@ -44,18 +44,18 @@ func HasApplied(row schema.QueueTriggerRow, definition string) bool {
 	return row.ProgramDefined() == definition && !WasRedefinedByOlder(row)
 }
 
-// WithDefinition applies d, the options from a program's code, to a job kind's row, and returns the new row. It keeps
-// the limits that an operator has overridden. Otherwise a rolling deployment would undo them, because old and new
-// workers keep applying their options in turn.
+// WithDefinition returns a job kind's row, updated with the options d that a program's code gives the kind. Limits that
+// an operator has overridden stay as they are. Otherwise a rolling deployment would undo the overrides, because old and
+// new workers keep applying their own options in turn.
 func WithDefinition(stored schema.QueueTriggerRow, queue countersign.Scope, d occurrence.Definition, now time.Time) schema.QueueTriggerRow {
 	row := withDefinition(stored, d, IsTenant(queue))
 	row.RateAt = row.Bucket().Fit(now)
 	return row
 }
 
-// WithoutFormerDefault returns a job kind's row without the concurrency limit that older storage formats set by default
-// ([schema.FormerDefaultConcurrency]). The next claim would remove that limit too. If the program's code has asked for
-// a limit, or the row has no stored options, the row is returned unchanged.
+// WithoutFormerDefault removes an obsolete default concurrency limit ([schema.FormerDefaultConcurrency]) from a job
+// kind's row, as the next claim would. Older storage formats set that limit. The row is returned unchanged if the
+// program's code has asked for a limit, or if no worker has stored its options in the row.
 func WithoutFormerDefault(row schema.QueueTriggerRow) schema.QueueTriggerRow {
 	var stored struct{ LiveLeases *int }
 	if !HasDefinition(row) || json.Unmarshal([]byte(row.Defined), &stored) != nil || stored.LiveLeases != nil {
@@ -80,8 +80,8 @@ func withDefinition(stored schema.QueueTriggerRow, d occurrence.Definition, isTe
 	case row.Leases == CountAgain:
 		row.Settings = completed(row.Settings, d, before.Defined == RateLimitRemoved)
 	default:
-		// The kind's jobs have run without stored options. So treat every option in d as a change in the code, which
-		// replaces the current setting.
+		// This job kind is already in use, but no worker has stored its options (such as the attempt limit) in the row
+		// yet. Each option that is set in d overwrites the row's current value.
 		row.Settings = redefined(row.Settings, occurrence.Definition{}, d)
 	}
 	return row.WithOverrides(stored.Overrides(), stored.Settings)
@@ -101,9 +101,9 @@ func completed(settings occurrence.Settings, d occurrence.Definition, hasNoRateL
 // redefined returns a job kind's settings after the options in the program's code have changed from before to after. It
 // applies only the options that have changed, so other values that were configured at run time stay.
 func redefined(settings occurrence.Settings, before, after occurrence.Definition) occurrence.Settings {
-	// Keep an attempt limit that was configured at run time, unless the limit in the code has really changed. A change
-	// between 0 and the explicit default does not count. Without a configured limit, store the code's value as it is,
-	// because 0 gives jobs with an order key unlimited attempts.
+	// Take the attempt limit from the program's code, unless a limit was configured at run time and the code's limit
+	// has not changed. Writing out the default instead of 0 is no change. Store 0 as 0, not as the default, because 0
+	// gives jobs with an order key unlimited attempts.
 	isChanged := withDefaultAttempts(after).AttemptLimit != withDefaultAttempts(before).AttemptLimit
 	if isChanged || settings.AttemptLimit == before.AttemptLimit {
 		settings.AttemptLimit = after.AttemptLimit
@@ -115,11 +115,12 @@ func redefined(settings occurrence.Settings, before, after occurrence.Definition
 	return settings
 }
 
-// redefinedConcurrency returns a job kind's new concurrency limit, after the limit in the program's code has changed
-// from before to after. stored is the current limit.
+// redefinedConcurrency returns a job kind's concurrency limit after a deployment. before and after are the limits in
+// the old and the new code, and stored is the limit in effect.
 //
-// A limit that was configured at run time is kept if the code has only changed between two defaults: no limit, and the
-// default of older releases. Upgrading the library, or rolling it back, causes that change by itself.
+// The result is after, with one exception: a limit that was configured at run time stays if the code's limit has not
+// changed. A switch between no limit and the default of older releases counts as no change, because merely upgrading or
+// downgrading the library causes it.
 func redefinedConcurrency(stored, before, after int) int {
 	isDefault := func(limit int) bool { return limit == 0 || limit == schema.FormerDefaultConcurrency }
 	from, to := cmp.Or(before, occurrence.Unlimited), cmp.Or(after, occurrence.Unlimited)
@@ -137,8 +138,9 @@ func withDefaultAttempts(d occurrence.Definition) occurrence.Definition {
 	return d
 }
 
-// WithSettingsOfCode resets a job kind's settings to the stored options from the program's code, as if no value had
-// ever been configured at run time. The row must have no limits that an operator has overridden.
+// WithSettingsOfCode returns a job kind's row with all run-time configuration undone. The attempt, concurrency and rate
+// limits go back to the values from the program's code, which the row also stores. The row must have no operator
+// overrides.
 func WithSettingsOfCode(row schema.QueueTriggerRow) schema.QueueTriggerRow {
 	var code occurrence.Definition
 	if HasDefinition(row) {

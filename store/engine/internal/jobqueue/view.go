@@ -63,11 +63,12 @@ type ViewCache struct {
 	view View
 }
 
-// ReadSmall returns the current queues and job kinds of the cache's scope, and runs the caller's reads in the same
-// round trip. add receives the cached queues and kinds, and returns those reads. If the cache turns out to be out of
-// date, ReadSmall calls add with the new queues and kinds, and reads again.
+// ReadSmall reads the current queues and job kinds, and refreshes the cache with them. The caller can add its own
+// queries to the same round trip: add receives the cached queues and kinds, and returns those queries. If the cache was
+// out of date, ReadSmall calls add with the new queues and kinds, and reads again.
 //
-// If the result has more than [SmallScope] queues or kinds, it is incomplete, and the caller must ignore its own reads.
+// A result with more than [SmallScope] queues or kinds is incomplete. The caller must then ignore the results of its
+// own queries.
 func (c *ViewCache) ReadSmall(ctx context.Context, db driver.Reader, add func(View) []*driver.Read) (View, error) {
 	known := c.Last()
 	if known.IsLarge() && !isEventStore(c.scope) {
@@ -95,7 +96,8 @@ func (c *ViewCache) ReadSmall(ctx context.Context, db driver.Reader, add func(Vi
 			break
 		}
 	}
-	// Caching is safe even if the transaction rolls back, because the next call checks the cached queues and kinds.
+	// Cache the queues and job kinds that were just read. That is safe even if the reading transaction rolls back,
+	// because the next call of ReadSmall compares them with the database.
 	c.keep(known)
 	return known, nil
 }
@@ -208,8 +210,8 @@ func ReadView(ctx context.Context, db driver.Reader, scope countersign.Scope, ke
 	return ViewOf(scopes, triggers.Rows()), nil
 }
 
-// ViewOf returns a snapshot of the queues in scopes, with those job kinds in triggers that belong to them. It deletes
-// the kinds of all other queues from the slice triggers.
+// ViewOf builds a snapshot from the given queues (scopes) and rows of job kinds (triggers). It leaves out the kinds of
+// other queues. It filters triggers in place, so the caller must not use that slice afterwards.
 func ViewOf(scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerRow) View {
 	isOutside := func(row schema.QueueTriggerRow) bool {
 		_, ok := scopes[row.Queue]

@@ -26,8 +26,8 @@ type Book struct {
 	eventStore string
 	hints      *Hints // the process's cache of which limits each job kind has; can be nil
 
-	// isBrief and isEager say how a read waits for the locks of the limits' rows. With isBrief, it waits only a moment,
-	// and then fails. With isEager, it must get the lock even if other transactions keep writing the same rows.
+	// isBrief and isEager control how b waits for the row locks of limits. With isBrief, it waits only a moment, and
+	// then fails. With isEager, it must get each lock even if other transactions keep writing that row.
 	isBrief, isEager bool
 
 	names  map[string][]string // the names of each job kind's limits, for the kinds that were read
@@ -36,8 +36,8 @@ type Book struct {
 
 	// isLocked reports that the transaction has locked the row of every named limit in b.limits.
 	isLocked bool
-	// voidable has the jobs whose leases have expired, and whose rows the transaction has locked. If another job takes
-	// the capacity that such a lease held under a limit, [Book.Write] invalidates the lease.
+	// voidable has the jobs with expired leases that this transaction has locked, so that it can give their slots under
+	// a limit to other jobs. If another job takes such a slot, [Book.Write] invalidates the expired lease.
 	voidable map[jobqueue.JobKey]schema.OccurrenceRow
 }
 
@@ -95,9 +95,9 @@ func (b *Book) ReadLimits(ctx context.Context, db driver.Reader, triggers []stri
 	return b.readLimits(ctx, db, LimitByName, b.allNames(), nil)
 }
 
-// Lock locks and reads the rows of the named limits that ApplyTriggers has found for the job kinds. With ifFree, it
-// skips limits that another transaction has locked: see HasAllOf. For per-key limits, the same round trip reads the
-// keys that each kind's jobs are likely to need, which keysOf returns.
+// Lock locks and reads the rows of the job kinds' shared limits. Call ApplyTriggers first, which tells b the limits'
+// names. With ifFree, Lock skips limits that another transaction has locked: see HasAllOf. It also reads the usage of
+// the limit keys that keysOf returns for each kind, in the same round trip.
 func (b *Book) Lock(ctx context.Context, tx driver.Tx, ifFree bool, keysOf func(kind string) []string) error {
 	return b.findLocks(b.names, ifFree, keysOf).carryOut(ctx, tx)
 }
@@ -271,9 +271,8 @@ func (b *Book) LimitsOf(trigger string) (limits []schema.LimitRow) {
 	return limits
 }
 
-// ReadKeys reads how much capacity is in use under each limit key in the map demand. The map's values say how many jobs
-// want to start under each key. Afterwards, a key's free capacity ([Use.Room]) is exact if it is too low for that many
-// jobs.
+// ReadKeys reads the current usage of the limit keys in demand. demand maps each key to the number of jobs that want to
+// start under it. If a key has no room for all of those jobs, [Use.Room] afterwards says exactly how many can start.
 func (b *Book) ReadKeys(ctx context.Context, db driver.Reader, demand map[Key]int, now time.Time) error {
 	if missing, found := b.findKeys(slices.Collect(maps.Keys(demand))); len(missing) > 0 {
 		if err := db.Read(ctx, &found.Read); err != nil {
@@ -322,7 +321,7 @@ func (h *Hints) Of(eventStore string) Seen {
 	return h.seen[eventStore]
 }
 
-// Has reports whether a kind had named limits when it was last read.
+// Has reports whether the snapshot lists any named limit (a limit that job kinds can share) for the job kind trigger.
 func (s Seen) Has(trigger string) bool { return len(s.names) > 0 && s.names[KindOf(trigger)] != nil }
 
 // NamesOf returns the names of a job kind's named limits, joined by NUL bytes, so kinds with the same limits get the

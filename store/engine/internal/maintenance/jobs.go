@@ -33,8 +33,8 @@ type Progress struct {
 	// giveUps has the progress of the scans for quarantined jobs that still lack their compensation, the job that
 	// undoes them. There is one scan for each set of job kinds that claims ask for.
 	giveUps sweeps[giveUpSweep]
-	// definitions has the progress of the scans that apply changed job kind options to idle queues. There is one scan
-	// for each set of options that workers bring.
+	// definitions has the progress of the scans that copy job kinds' options from the workers' code into idle queues
+	// after a deployment. There is one scan for each distinct set of options.
 	definitions sweeps[definitionSweep]
 	times       timeSweep
 	clock       timeRepair

@@ -51,7 +51,8 @@ type Line struct {
 	limits string
 }
 
-// LineOf returns the round-robin group of a job kind: its queue, and the named limits that the kind has in seen.
+// LineOf returns the group to which a job kind belongs when jobs are leased round-robin. A group is the kinds of one
+// queue that have the same shared limits. seen tells which limits the kind has.
 func LineOf(seen limits.Seen, key schema.QueueTriggerKey) Line {
 	return Line{key.Queue, seen.NamesOf(key.Trigger)}
 }
@@ -78,8 +79,8 @@ type ListedKind struct {
 	// served is when a claim last leased a job of this kind, as a timestamp in the format of job numbers. It orders the
 	// kinds that compete for a shared limit. It is 0 if it is unknown, or the kind has no shared (named) limits.
 	served uint64
-	// IsTimed reports that the index may not list the kind's due jobs in the order in which they should be leased. That
-	// is so if a due job is delayed, is requeued, is indexed by its limit key, or has an expired lease.
+	// IsTimed reports that the kind's first due job in the index may not be the one to lease first. It is set if any
+	// due job is delayed, is requeued, is indexed by its limit key, or has an expired lease.
 	IsTimed bool
 }
 
@@ -180,8 +181,9 @@ func (l *DueList) setLocked(k ListedKind) {
 	})
 }
 
-// change calls edit for the group of job kinds that have the queue and the named limits in key, and keeps the list's
-// groups sorted. It creates a missing group first, and drops the group if edit leaves it empty. The caller holds l.mu.
+// change edits one group in the list, and keeps the groups sorted. A group is the job kinds of one queue that have the
+// same shared limits. change creates the group if it is missing, and deletes the group if edit leaves it empty. The
+// caller holds l.mu.
 func (l *DueList) change(key Line, edit func(*listedQueue)) {
 	q := l.byKey[key]
 	if q == nil {
@@ -233,8 +235,8 @@ func (l *DueList) queueKeys() (keys []int64) {
 type RankedKind struct {
 	ListedKind
 	Standing
-	// round is this kind's index among the job kinds that have the same queue, named limits and priority. Sorting by
-	// round interleaves the kinds of different queues, so claims lease from the queues round-robin.
+	// round is the round of the round-robin in which this job kind gets a job leased. Kinds with the same queue, shared
+	// limits and priority get consecutive rounds. So sorting by round interleaves the kinds of different queues.
 	round int
 }
 
@@ -327,8 +329,8 @@ func (l *DueList) rotates() bool {
 	return false
 }
 
-// rivalOf returns the first other job kind in the group q that competes with k for the group's named limits. A kind
-// does not compete with the kind that undoes its failed jobs.
+// rivalOf returns the first job kind in q, other than k, that needs capacity from the same shared limits as k. It
+// ignores the kind that undoes k's failed jobs. ok is false if there is no such kind.
 func (q *listedQueue) rivalOf(k ListedKind) (rival ListedKind, ok bool) {
 	if q.key.limits == "" {
 		return rival, false

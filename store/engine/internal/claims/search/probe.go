@@ -53,8 +53,9 @@ type DueKind struct {
 	// mayQuarantine reports that a due job may have used up its attempts. A claim must then quarantine that job, even
 	// if the kind's limits are full.
 	mayQuarantine bool
-	// Scan has the limit keys with free capacity for which a claim should lease this kind's jobs next. It is nil unless
-	// the kind has a per-key limit, or has jobs that are indexed by limit key.
+	// Scan tells a claim which limit keys to lease this kind's jobs from next. A per-key limit counts jobs by limit
+	// key, and these keys have free capacity. Scan is nil unless the kind has such a limit, or has jobs that are
+	// indexed by limit key.
 	Scan *KeyScan
 
 	// Standing is the place of the kind and of its queue in the round-robin order in which claims lease jobs. It is
@@ -119,9 +120,9 @@ func findHeads(kinds []schema.QueueTriggerRow, sc shortcut) *table.Read[schema.O
 		bounds := sc.bounds[k.Key()]
 		heads.Add(bounds.LookUp(k, bounds.firstSection()))
 		heads.Add(bounds.LookUp(k, schema.DelayedSection))
-		// Read the first leased job, to find an expired lease, only if the reads start at the beginning of the index.
-		// Otherwise they are meant to skip deleted index entries, which is impossible here: finished jobs leave such
-		// entries among the live leases.
+		// Read the kind's first leased job, to find an expired lease. Leave that out if this search skips deleted index
+		// entries by starting at cached positions (bounds). For leases, no position can skip them, because finished
+		// jobs leave deleted entries between the live leases.
 		if bounds == nil {
 			heads.Add(bounds.LookUp(k, schema.LeasedSection))
 		}
@@ -129,9 +130,9 @@ func findHeads(kinds []schema.QueueTriggerRow, sc shortcut) *table.Read[schema.O
 	return heads
 }
 
-// completeHeads returns each kind's first requeued, ready, delayed and leased job, given the finished read of
-// findHeads. Requeued jobs sort before the other ready jobs and hide them from that read, so kinds with requeued jobs
-// need a second read.
+// completeHeads returns each job kind's first requeued, ready, delayed and leased job. found is the finished query from
+// findHeads. That query returns a kind's first requeued job in place of its first ready job, so completeHeads reads the
+// ready job for such kinds.
 func completeHeads(ctx context.Context, db driver.Reader, found *table.Read[schema.OccurrenceRow], sc shortcut) ([]schema.OccurrenceRow, error) {
 	heads := found.Rows()
 	hidden := table.Find(firstInPhase)
@@ -180,8 +181,8 @@ func (s *Search) applyProbe(view jobqueue.View, p probe, found []schema.Occurren
 		if heads[key] == nil {
 			continue
 		}
-		// The earliest delayed job need not have the highest priority. So if the scan over all kinds' jobs has found a
-		// due job of this kind that should run first (s.timers), sort the kind by that job.
+		// Delayed jobs are read by due time, so the kind's first one need not have the highest priority. s.timers may
+		// have a due job of this kind that should run earlier. If so, rank the kind by that job.
 		if timer, ok := s.timers[key]; ok && entries[key].IsTimed {
 			keepFirst(entries, timer)
 		}
@@ -238,8 +239,9 @@ func keepFirst(entries map[schema.QueueTriggerKey]ListedKind, k ListedKind) {
 	entries[k.Key] = k
 }
 
-// SettingsOf returns the limits that a claim applies to a job kind, with their defaults. A flow (a workflow) has no
-// attempt limit, because it is never quarantined: instead, its worker puts a flow that keeps crashing on hold.
+// SettingsOf returns the limits that a claim applies to a job kind, with defaults for those that are not set. A
+// workflow gets no attempt limit, so a claim never quarantines it. If a workflow keeps crashing, its worker puts it on
+// hold instead.
 func SettingsOf(k schema.QueueTriggerRow) occurrence.Settings {
 	settings := queuerules.WithDefaults(k.Settings)
 	if jobstep.IsFlow(k.Trigger) {
@@ -272,7 +274,8 @@ func (k *DueKind) setHeads(heads []schema.OccurrenceRow) {
 		default:
 			k.firstTimed = append(k.firstTimed, head)
 		}
-		// Another claim can move a due delayed job to the ready jobs, so read that section too.
+		// Another claim may turn this due delayed job into a ready job at any time. So also look for it in the index
+		// range of the ready jobs.
 		if head.Phase == schema.Delayed {
 			head.SetReady(k.Scope.EventStore, false)
 			k.AddSections(head.Section())
@@ -311,9 +314,9 @@ type duePosition struct {
 // behind which reads start, to skip deleted entries. A section without a bound is read from its beginning.
 type LowerBounds map[schema.Section]duePosition
 
-// LookUp returns the index key from which to read a job kind's requeued, ready, delayed or leased jobs, whichever
-// section names. If b has a position that skips deleted entries there, that is the key. Otherwise the key is the start
-// of that index range.
+// LookUp returns the index key at which to start reading one section of a job kind's jobs: requeued, ready, delayed or
+// leased. That is the position that b has for the section, which lies after deleted index entries. If b has none, it is
+// the start of the section.
 func (b LowerBounds) LookUp(k schema.QueueTriggerRow, section schema.Section) schema.OccurrenceRow {
 	row := k.In(section.Phase())
 	row.At = section.Start()
@@ -324,8 +327,9 @@ func (b LowerBounds) LookUp(k schema.QueueTriggerRow, section schema.Section) sc
 	return row
 }
 
-// firstSection returns the index range in which a search starts to look for a job kind's first ready job. Requeued jobs
-// sort before the other ready jobs, so it returns their range, unless b shows that there were none.
+// firstSection returns the index range in which to start looking for a job kind's next job. That is normally the range
+// of the requeued jobs, which sort before the other ready jobs. If b shows that no job was requeued, it is the range of
+// the ready jobs.
 func (b LowerBounds) firstSection() schema.Section {
 	_, hadRequeued := b[schema.RequeuedSection]
 	if _, isBounded := b[schema.ReadySection]; isBounded && !hadRequeued {
@@ -337,7 +341,8 @@ func (b LowerBounds) firstSection() schema.Section {
 // probeTimes records how long the queries for the first due jobs of some job kinds took. Deleted index entries slow
 // these queries down. If they have become slow, later searches may start at a position after those entries.
 type probeTimes struct {
-	// claimed counts the jobs that the claims for these kinds have leased.
+	// claimed counts the jobs that were leased from the job kinds whose queries are timed here. It indicates how many
+	// deleted index entries those queries may have to step over.
 	claimed int
 	// fastest is the shortest duration of any read of the kinds' first jobs, or zero before the first read.
 	fastest time.Duration
@@ -364,9 +369,9 @@ func (t *probeTimes) add(took time.Duration) {
 	t.recent[0] = took
 }
 
-// areSlowerThan reports whether each recent query for the job kinds' first due jobs took more than slowProbe times the
-// duration other. It is false until claims have leased shortcutAfterJobs jobs, because only many deleted index entries
-// can explain a slow query.
+// areSlowerThan reports whether every recent query for due jobs took longer than slowProbe * other. It is always false
+// until shortcutAfterJobs jobs have been leased. Before that, there are too few deleted index entries to be the cause
+// of slow queries.
 func (t *probeTimes) areSlowerThan(other time.Duration) bool {
 	return t.claimed >= shortcutAfterJobs && slices.Min(t.recent[:]) > slowProbe*other
 }

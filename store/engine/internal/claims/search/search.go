@@ -56,8 +56,8 @@ type Source struct {
 	Observer Observer
 }
 
-// An Observer is told the store's time and the jobs' due times that a search for due jobs reads, so that maintenance
-// tasks can notice a wrong clock without queries of their own.
+// An Observer receives the database's current time, and the jobs that are not due yet, from each search for due jobs.
+// Maintenance tasks use it to notice a wrong clock without queries of their own.
 type Observer interface {
 	// SawTime receives the store's current time whenever a search for due jobs begins. An error ends that search.
 	SawTime(ctx context.Context, now time.Time) error
@@ -94,11 +94,11 @@ type Search struct {
 	// jobs come from a scan of the index over all kinds' jobs. The search makes that scan only if there are too many
 	// kinds or queues to read each one.
 	timers map[schema.QueueTriggerKey]ListedKind
-	// fullKinds are the job kinds that a search among many kinds or queues leaves out in all queues, because one of
-	// their named limits is full.
+	// fullKinds are the job kinds that the search skips in every queue, because a limit that they share is full. It is
+	// used only if there are too many kinds or queues to read each one.
 	fullKinds []string
-	// draft collects the full keys of the shared (named) limits that hold back due jobs. If these keys hold back all
-	// due jobs, the next searches only check whether one of the keys has capacity again. It is used only if there are
+	// draft collects the limit keys that are at their limits and so hold back due jobs. If no due job can start for
+	// that reason, later searches check only whether one of these keys has capacity again. It is used only if there are
 	// too many job kinds or queues to read each one.
 	draft blockadeDraft
 
@@ -110,14 +110,15 @@ type Search struct {
 	// rounds remembers which keys of per-key limits the claim's earlier polls have checked for free capacity, so that
 	// this search can continue there.
 	rounds *KeyRounds
-	// expectsRoom makes the search assume that no named limit is full, instead of reading the limits. The caller
-	// allows that by setting MayExpectRoom, which Restart clears.
+	// If expectsRoom is set, the search saves a query: it assumes that no limit shared by job kinds is full. The search
+	// sets it only if the caller has set MayExpectRoom. Restart clears MayExpectRoom.
 	expectsRoom, MayExpectRoom bool
 	// ignoresLimits makes the search also return kinds whose limits are full. [FindAll] sets it.
 	ignoresLimits bool
 
-	// Inherited are the job kinds with due jobs that are held back by a pause for all tenants. Each tenant's row has
-	// only a copy of that pause, so the caller must check whether the original has ended.
+	// Inherited has the rows of job kinds whose due jobs can't start because the kind was paused for all tenants. Such
+	// a pause is copied into each tenant's row, and the copy can be out of date. The caller must check whether the
+	// pause has ended.
 	Inherited []schema.QueueTriggerRow
 	// Obstacles are the full limits that the search has met. The claim reports them to its worker.
 	Obstacles Obstacles
@@ -156,8 +157,9 @@ func (s *Search) NextBatches(ctx context.Context) (batches []Batch, err error) {
 				continue
 			}
 		}
-		// turnsBefore is an offset for the round-robin positions that a batch's claim assigns to its queues. It grows
-		// with each batch, to leave room for the positions that the claims of earlier batches assign.
+		// Each batch is leased by its own claim, which moves queues to the back of the round-robin order by giving them
+		// higher positions. turnsBefore offsets those positions, so that they lie behind the ones that earlier batches
+		// assign.
 		turnsBefore := uint64(0)
 		for _, kinds := range ranked {
 			batches = append(batches, s.newBatch(kinds, turnsBefore))
@@ -198,8 +200,8 @@ func (s *Search) begin(ctx context.Context) error {
 		return err
 	}
 	if s.shortcut.isOpen() && now.Before(s.shortcut.storeTime) {
-		// The store's clock was set back, so new leases can lie before the cached index positions at which the reads
-		// have started. Read again without those positions.
+		// The database's clock was set back. The search has started reading at cached index positions, and new leases
+		// can now sort before those. Drop the positions, and read again from the start of the index.
 		s.shortcut = shortcut{}
 		return s.begin(ctx)
 	}
@@ -235,11 +237,11 @@ const (
 type Batch struct {
 	// Kinds are the kinds to claim from, sorted by key.
 	Kinds []DueKind
-	// Outside are the next job kinds with due jobs that did not fit into the batch. The claim must not lease a job that
-	// should run after the first job of one of these kinds.
+	// Outside are the job kinds with due jobs that rank next, but did not fit into the batch. The claim compares its
+	// jobs with their first jobs, so that it does not lease a job out of order.
 	Outside []RankedKind
-	// LeftOut is the highest priority of a due job in the queues that were left out of the batch because they can be on
-	// other database servers. It is math.MinInt if there are no such queues.
+	// LeftOut is the highest priority of any due job in the other queues, or math.MinInt if there is none. It is set
+	// only on a database with several servers, where a batch covers just one queue.
 	LeftOut int
 	// IsOneOfMany reports that there are too many kinds or queues to read them all in each poll, and that more kinds
 	// have due jobs than this batch holds.
@@ -270,10 +272,10 @@ func (s *Search) rankKinds() [][]RankedKind {
 }
 
 // newBatch returns the job kinds for one claim transaction: the first s.batchSize kinds of ranked. The search must have
-// read their first jobs. turnsBefore is an offset for the round-robin positions that the claim assigns.
+// read their first jobs. turnsBefore is added to the positions that the claim gives queues in the round-robin order.
 //
-// If there are few kinds and queues, the batch also has every kind whose due jobs the index does not sort by priority,
-// such as delayed jobs. The first job of such a kind can hide a job with a higher priority.
+// If there are few kinds and queues, newBatch also adds every kind with due jobs that are not indexed by priority, such
+// as delayed jobs. Such a kind may rank too low, because its first job need not have its highest priority.
 func (s *Search) newBatch(ranked []RankedKind, turnsBefore uint64) Batch {
 	b := Batch{LeftOut: math.MinInt, fullKinds: s.fullKinds, Seen: s.seen, ExpectsRoom: s.expectsRoom}
 	if s.Handle.Partition != nil {
@@ -294,9 +296,9 @@ func (s *Search) newBatch(ranked []RankedKind, turnsBefore uint64) Batch {
 	return b
 }
 
-// maxStalled bounds how many paused or full job kinds a search keeps in the list of due kinds, where the next search
-// checks them again. Without the bound, many such kinds would slow down every claim. The other kinds return to the list
-// when the scan of the index over all kinds' jobs reaches them.
+// maxStalled is the maximum number of paused or full job kinds that one search leaves for the next search to check
+// again. Rechecking many such kinds would slow down every claim. Any further kinds are found again by the ongoing scan
+// over the jobs of all kinds.
 const maxStalled = 32
 
 // SetAside removes a job kind from this search, because none of its due jobs can start now.
@@ -315,8 +317,8 @@ func (s *Search) GoOn(retryAfter time.Duration) {
 	s.batchSize = min(2*s.batchSize, max(s.batchSize, s.list.len()))
 }
 
-// Restart makes the next call of NextBatches read everything again, without the cached index positions that skip
-// deleted entries, and without assuming that no named limit is full.
+// Restart makes the next call of NextBatches search for due jobs from scratch. That call reads the index from its start
+// instead of from cached positions, and reads the shared limits instead of assuming that they have capacity.
 func (s *Search) Restart() {
 	s.RestoreStalled()
 	s.list = nil
@@ -341,8 +343,8 @@ type Obstacles struct {
 	UntilToken time.Duration // the shortest time until a rate limit lets a due job start, or 0
 }
 
-// AddFull records that a limit holds back due jobs. untilToken is the time until the limit's rate or pause lets a job
-// start, or 0 if neither is in the way.
+// AddFull records that due jobs can't start because the given limit is full. If the limit is a rate limit or is paused,
+// untilToken is the time until it lets the next job start. Otherwise untilToken is 0.
 func (o *Obstacles) AddFull(limit jobhost.Limit, untilToken time.Duration) {
 	txn.Put(&o.Full, limit, true)
 	if untilToken > 0 && (o.UntilToken == 0 || untilToken < o.UntilToken) {
@@ -384,7 +386,8 @@ type claimHints struct {
 	// large has the list of due kinds that the searches of a process share. It is nil until there have turned out to be
 	// too many kinds or queues to read them all in each poll.
 	large *largeScope
-	// times has the durations of the recent reads of the kinds' first jobs that started at the beginning of the index.
+	// times records how long recent queries for each job kind's first due jobs took. It counts only the queries that
+	// read the index from its start, rather than from a cached position.
 	times probeTimes
 	// shortcut has the index positions at which the next reads of the kinds' first jobs may start, to skip deleted
 	// entries. It is ignored once it has expired.
@@ -429,11 +432,11 @@ func (s *State) dropOldestHints() {
 	delete(s.hints, slices.MinFunc(slices.Collect(maps.Keys(s.hints)), byAge))
 }
 
-// CountClaim records how many jobs a claim has leased, for later searches. isHeldBack reports that the claim has used
-// up all capacity of its shared (named) limits, so the next claim will probably get no more jobs than this one.
+// CountClaim records how many jobs a claim has leased, so that later searches for due jobs can adapt. Pass isHeldBack
+// if the claim has used up its shared limits. The next claim will then probably get no more jobs than this one.
 //
-// CountClaim returns the process's cached list of job kinds with due jobs, which the claim must update. It returns nil
-// if there are so few kinds and queues that each search makes its own list.
+// It returns the process's cached list of job kinds with due jobs, which the caller must update. It returns nil if
+// there are so few kinds and queues that the list is not cached.
 func (s *State) CountClaim(req occurrence.ClaimOccurrences, b Batch, jobs int, isHeldBack bool) *DueList {
 	s.updateHints(req.Triggers, func(h *claimHints) { h.times.claimed += jobs })
 	if large := s.hintsOf(listName(req.Triggers, b.fullKinds)).large; large != nil {
