@@ -78,9 +78,8 @@ func (r *run) planPause(tasks []*task, report *jobhost.Report, took time.Duratio
 	return r.batcher.begin(report.Full, r.pace.hasPaid), length
 }
 
-// hasFullKind reports whether more jobs like the claimed ones may be waiting behind an exhausted limit. It checks the
-// store's report on the claim for the concurrency limit of each job's kind, and for the named limits, which several
-// kinds can share.
+// hasFullKind reports whether a concurrency or rate limit may have kept the claim from leasing more jobs. It looks in
+// the claim's report for a full limit of a claimed job's kind. Limits that several kinds share count too.
 func hasFullKind(tasks []*task, report *jobhost.Report) bool {
 	for _, t := range tasks {
 		if report.Full[t.kindLimit()] || (t.hasNamedLimits() && report.Full[jobhost.NamedLimits]) {
@@ -90,9 +89,9 @@ func hasFullKind(tasks []*task, report *jobhost.Report) bool {
 	return false
 }
 
-// begin starts the worker's pause between two claims, and returns that pause. full is the set of limits and order keys
-// that due jobs wait for. If a finished job has freed one of these since the last claim began, begin starts no pause
-// and returns nil, because the worker should claim again at once.
+// begin starts the worker's pause between two claims, and returns that pause. It returns nil instead if a blocked job
+// may be able to start now, so the worker should claim again at once. full holds the limits and order keys that block
+// due jobs. begin checks whether a finished job has freed one of them since the last claim began.
 func (b *claimBatcher) begin(full map[jobhost.Limit]bool, holdsCompletions bool) *pause {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -167,9 +166,9 @@ func (t *task) canWait(out outcome) bool {
 	return isCompletion && !t.isFragile && t.OrderKey == "" && !jobstep.IsFlow(t.Trigger)
 }
 
-// join adds a job's completion to those that are stored when the worker's current pause ends, and returns that pause.
-// It returns nil if the completion must be stored at once: the worker is not in a pause that delays completions, or due
-// jobs wait for a slot in one of this job's limits.
+// join adds a job's completion to the batch that is stored when the worker's pause between claims ends. It returns that
+// pause, or nil if the completion must be stored at once. Completions wait only in a pause with holdsCompletions set. A
+// job's completion doesn't wait either if other due jobs need the job's slot in a concurrency limit.
 func (b *claimBatcher) join(t *task) *pause {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -180,9 +179,9 @@ func (b *claimBatcher) join(t *task) *pause {
 	return b.pause
 }
 
-// afterSettle tells the batcher that a job's outcome is stored, so the job no longer holds its order key or counts
-// against concurrency limits. Call it for each outcome. If the outcome was delayed until the end of a pause between
-// claims, joined is that pause. Otherwise it is nil.
+// afterSettle records that a finished job has freed its concurrency slots and its order key. Call it after storing each
+// job's outcome. joined is the result of [claimBatcher.join]: the pause between claims that delayed the outcome, or
+// nil.
 func (b *claimBatcher) afterSettle(t *task, joined *pause) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -225,16 +224,17 @@ const (
 	// that claim and complete the jobs, one cycle takes about 50 ms.
 	maxPause = 42 * time.Millisecond
 
-	minSample = 32 // how many claims must follow each other closely before a worker tries pausing between claims
-	// maxSample caps how many claims a worker times before it tries pausing between claims. That number doubles
-	// whenever pausing has failed to batch jobs.
+	// minSample is the fewest claims, or job completions, that a worker times before it tries to batch jobs.
+	minSample = 32
+	// maxSample is the most claims, or job completions, that a worker times before it tries to batch jobs. The worker
+	// starts with minSample, and doubles the count after each failed try.
 	maxSample = 1_024
 	// minAges is how many measurements a worker needs to estimate its claim latency, the time from when a job is due
 	// until it is claimed.
 	minAges = 8
 
-	// ageLifetime is how many pauses between claims a worker makes before it measures its claim latency again, if that
-	// latency was high. Claim latency is the time from when a job is due until it is claimed.
+	// ageLifetime limits for how long a worker trusts a high measurement of its claim latency, the time from when a job
+	// is due until it is claimed. The worker measures again after this many pauses between claims.
 	ageLifetime = 64
 )
 
@@ -268,24 +268,24 @@ const (
 type pace struct {
 	maxLength time.Duration
 	length    time.Duration // how long the next pause between claims lasts; 0 while the worker only times its claims
-	// hasPaid says that jobs kept arriving during the worker's last pause between claims. Only then does the next pause
-	// also delay storing job completions.
+	// hasPaid says that the worker's last pause between claims was useful for batching, because jobs kept arriving
+	// during it. If it is true, the next pause also collects job completions into a batch.
 	hasPaid bool
 
 	sampleSize  int       // how many claims the worker must time before it tries pausing between claims
 	sampled     int       // how many claims the worker has timed so far, towards sampleSize
 	sampleBegan time.Time // when the worker began to time its claims, by the store's clock
 	ownBegan    time.Time // when the worker began to time its claims, by this process's clock
-	// ages are measurements of claim latency: for how long a claim's newest job had been due. Claims that may have left
-	// due jobs behind are not measured.
+	// ages are samples of claim latency, the time from when a job is due until it is claimed. Each claim adds the
+	// latency of its newest job. A claim that may not have leased all due jobs adds none.
 	ages []time.Duration
 	// usualAge is the typical time from when a job is due until it is claimed: the lower quartile of the measurements
 	// in ages.
 	usualAge time.Duration
 
 	lastClaim time.Time
-	// review records when jobs became due during the worker's last pause between claims, to decide whether pausing
-	// helps. It is nil after that decision, and is not set for a pause that ended early.
+	// review holds the arrival times of jobs during the worker's last pause between claims. The worker uses them to
+	// decide whether to keep pausing, and then sets review to nil. A pause that ended early gets no review.
 	review *pauseReview
 	// misses counts the useless pauses between claims in a row, at the maximum pause length. A pause is useless for
 	// batching if no job arrives in its second half.
@@ -296,10 +296,11 @@ type pace struct {
 // A pauseReview records when jobs became due during one of a worker's pauses between claims. A pause is useful for
 // batching only if jobs keep arriving until its end.
 type pauseReview struct {
-	began, ended time.Time // the times of the claims before and after the pause
-	// due is the planned end of the worker's pause: the time of the claim before the pause, plus the pause's length.
+	// began and ended are the times of the two job claims between which the worker paused.
+	began, ended time.Time
+	// due is when the worker's pause between two claims was planned to end: began plus the pause's length.
 	due time.Time
-	// lastArrival is the due time of the newest job that became due by the first claim after the worker's pause.
+	// lastArrival is the last time that a job became due before the worker resumed claiming after its pause.
 	lastArrival time.Time
 	// lastInPause is the due time of the newest job that became due before the planned end of the worker's pause.
 	lastInPause time.Time
@@ -321,8 +322,8 @@ func (p *pace) afterClaim(tasks []*task, report *jobhost.Report, took time.Durat
 		p.sample(tasks, report.Now, isCut)
 	case p.review != nil:
 		p.review.add(tasks, report.Now)
-		// Evaluate the worker's last pause only after a claim has got all due jobs. Until then, jobs that arrived late
-		// in the pause may still be in the queue.
+		// Decide whether the pause between claims has helped to batch jobs, but only once the queue has no due jobs
+		// left. Before that, the worker may not have seen the jobs that arrived late in the pause.
 		if !isCut {
 			p.judge()
 		}
@@ -361,13 +362,15 @@ func (p *pace) sample(tasks []*task, now time.Time, isCut bool) {
 	}
 	gap := now.Sub(p.sampleBegan) / time.Duration(p.sampled-1)
 	p.sampled = 0
-	// A test can freeze the store's clock or this process's clock. The measured gap between claims then means nothing.
+	// Check that time has passed on both the store's clock and this process's clock. A test can freeze either, and the
+	// measured time between claims would then be meaningless.
 	haveClocksMoved := gap > 0 && time.Since(p.ownBegan) > 0
 	if haveClocksMoved && len(p.ages) >= minAges && gap <= p.maxLength/2 {
 		slices.Sort(p.ages)
 		p.usualAge = p.ages[len(p.ages)/4]
-		// Pause for at least usualAge, the typical time from when a job is due until it is claimed. In a shorter pause,
-		// jitter in that time would hide whether jobs keep arriving.
+		// Choose the length of the worker's first pause between claims. It is at least usualAge, the typical claim
+		// latency, up to the maximum length. In a shorter pause, jitter in that latency would hide whether jobs keep
+		// arriving.
 		p.length = min(max(4*gap, p.usualAge, p.maxLength/4), p.maxLength)
 	}
 }
@@ -383,9 +386,10 @@ func lastArrival(tasks []*task) (last time.Time, isNew bool) {
 	return last, isNew
 }
 
-// judge sets the length of the worker's next pause between claims, from the result of the last pause. If jobs kept
-// arriving, the length doubles, up to the maximum. Otherwise the worker stops pausing, and measures its load again. At
-// the maximum length, it can take two useless pauses in a row to stop: see steps 2 to 4 of [pace].
+// judge sets the length of the worker's next pause between claims. If jobs kept arriving during the last pause, the
+// length doubles, up to the maximum. Otherwise the worker stops pausing, and measures its load again.
+//
+// A worker that has reached the maximum length may tolerate one pause without arrivals: see steps 2 to 4 of [pace].
 func (p *pace) judge() {
 	verdict := p.review.verdict(p.length, p.usualAge)
 	p.review = nil
@@ -410,8 +414,8 @@ func (p *pace) judge() {
 	}
 }
 
-// add records when the jobs of a claim became due. Call it for the claims that follow the worker's pause, which return
-// the jobs that were enqueued during that pause.
+// add records when newly claimed jobs became due, to find out whether jobs kept arriving while the worker paused
+// between claims. Call it for each claim after the pause, until no due jobs are left.
 func (r *pauseReview) add(tasks []*task, now time.Time) {
 	if r.ended.IsZero() {
 		r.ended = now
@@ -432,9 +436,14 @@ func (r *pauseReview) add(tasks []*task, now time.Time) {
 type pauseVerdict uint8
 
 const (
-	inVain   pauseVerdict = iota // no job arrived in the second half of the worker's pause, or just after the pause
-	unproven                     // a job arrived just after the worker's pause, but none in its second half
-	paid                         // a job arrived in the second half of the worker's pause, so pausing batches jobs
+	// inVain means that pausing between claims did not help to batch jobs: no job arrived late in the pause, nor just
+	// after it.
+	inVain pauseVerdict = iota
+	// unproven means that it is unknown whether pausing between claims helps to batch jobs. No job arrived in the
+	// second half of the pause, but one arrived just after it.
+	unproven
+	// paid means that pausing between claims helped to batch jobs: they still arrived in the second half of the pause.
+	paid
 )
 
 func (r *pauseReview) verdict(length, usualAge time.Duration) pauseVerdict {
@@ -448,8 +457,8 @@ func (r *pauseReview) verdict(length, usualAge time.Duration) pauseVerdict {
 	return paid
 }
 
-// arrival returns when the task's job became due. That time is valid only at the job's first claim, which isNew
-// reports.
+// arrival returns when the job became due. isNew reports whether this is the job's first claim. If it is not, ignore
+// the time.
 func (t *task) arrival() (at time.Time, isNew bool) {
 	if t.NotBefore.After(t.RecordedAt) {
 		return t.NotBefore, t.Epoch == 1
@@ -475,8 +484,8 @@ type intakeBatcher struct {
 	streak      int       // how many job completions have followed each other closely
 	streakBegan time.Time
 	needed      int // how many job completions must follow each other closely before batching begins
-	// hasPaid says that batching is worth continuing: job completions still arrived in the second half of the time for
-	// which the last batch was open.
+	// hasPaid says that batching job completions is worth continuing. It is true if the last batch still got a
+	// completion in the second half of its collection period.
 	hasPaid bool
 }
 
@@ -495,8 +504,9 @@ func (b *intakeBatcher) await(stopping <-chan struct{}) {
 	}
 }
 
-// join counts a job's completion, and opens a batch if enough completions have followed each other closely. It returns
-// a channel that is closed when the batch can be stored, or nil if the completion should be stored at once.
+// join adds a job's completion to the open batch of completions, which will share a commit. It returns a channel that
+// is closed when the batch can be stored. If no batch is open, join opens one only after many completions in quick
+// succession. Until then it returns nil, and the caller stores the completion at once.
 func (b *intakeBatcher) join() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -511,8 +521,8 @@ func (b *intakeBatcher) join() <-chan struct{} {
 		b.streakBegan = now
 	}
 	b.streak++
-	// Don't batch until enough job completions have followed each other closely. Don't batch either if a test has
-	// frozen the clock, which makes all completions seem simultaneous.
+	// Store this job completion at once, unless enough completions have arrived in quick succession to start a batch. A
+	// clock that a test has frozen must not start a batch, although all completions then seem simultaneous.
 	if b.streak < b.needed || !now.After(b.streakBegan) {
 		return nil
 	}

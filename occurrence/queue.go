@@ -72,7 +72,8 @@ type Settled struct {
 
 // ClaimOccurrences asks to lease due jobs to a worker. It is the request of [Queue.ClaimOccurrences].
 type ClaimOccurrences struct {
-	// Scope is the queue to claim from. If only its EventStore is set, the claim covers all queues under that name.
+	// Scope is the queue to claim from. To claim from all queues that have the same EventStore name, set only that
+	// field.
 	Scope    countersign.Scope
 	Worker   string        // the worker's name, which must be unique for each start of a worker
 	Max      int           // how many jobs to lease, at most MaxClaims; 0 is 1
@@ -85,39 +86,39 @@ type ClaimOccurrences struct {
 	// each queue of Scope.
 	Definitions map[string]Definition `json:",omitzero"`
 
-	// Limits lists, by job kind, the named concurrency and rate limits that the worker's code sets. An empty list says
-	// that a kind has none. The store saves the limits, and enforces them in all queues of Scope.EventStore, even for
-	// claims that send no limits.
+	// Limits defines the named concurrency and rate limits of each job kind, as the worker's code sets them. An empty
+	// list says that a kind has none. The store saves the limits. It enforces them in all queues of Scope.EventStore,
+	// even for claims that send no limits.
 	//
-	// If workers send different limits, the newest worker wins: the one that began claiming last. The other workers'
-	// limits apply again once the winning limits are out of use. That takes a minute without a claim that sends them,
-	// and the last worker that sent them must have no running job.
+	// If workers send different limits, those of the worker that began claiming last win. The other workers' limits
+	// apply again when two conditions hold. No claim has sent the winning limits for a minute, and the last worker that
+	// sent them has no running job.
 	Limits map[string][]LimitDefinition `json:",omitzero"`
 
 	// The fields below are set by the library's workers and servers. A wrapper around a store must pass them on, and a
 	// third-party implementation of [Queue] may ignore them.
 
-	// Link is an in-process connection between the store and the claiming worker. Through it, the store tells the
-	// worker of cancelled jobs, of due jobs that a claim has left, and of jobs leased by a claim whose reply was lost.
-	// The store also uses it to keep jobs that may have crashed a process from running together.
+	// Link lets the store notify the claiming worker, within one process. The store reports cancelled jobs, due jobs
+	// that are still unclaimed, and jobs that were leased by a claim whose reply was lost. The store also uses Link to
+	// keep jobs that are suspected of crashing a process from running at the same time.
 	Link *jobhost.Link `json:"-"`
 
 	// Logger gets a log line for each job that the claim quarantines, and for concurrency or rate limits that don't
 	// work as intended.
 	Logger *slog.Logger `json:"-"`
 
-	// Remote has the extra options, such as a size limit, of a claim that a server makes for a worker in another
-	// process. It is nil for other claims.
+	// Remote holds extra options, such as a size limit, when a server claims jobs for a worker in another process.
+	// Otherwise it is nil.
 	Remote *jobhost.RemoteClaim `json:"-"`
 
-	// WithinQueue keeps a remote worker from changing the named limits, which all queues of Scope.EventStore share. A
-	// server sets it if the worker is not authorised for all those queues. The store then only checks the field Limits:
-	// it refuses the claim if a limit listed there is not stored for its job kind.
+	// WithinQueue forbids the claim to change concurrency and rate limits that other queues share. A server sets it for
+	// a remote worker that is not authorised for all queues of Scope.EventStore. The store then doesn't save the
+	// request's Limits. It refuses the claim if one of them is not already stored for its job kind.
 	WithinQueue guarded.Flag `json:"-"`
 
-	// HasBegun says that this is not the remote worker's first claim with these Limits, though it may be the first at
-	// this server. The store needs to know, because if workers send different limits, the worker that began claiming
-	// last wins.
+	// HasBegun says that the remote worker has claimed with the same Limits before, possibly through another server. It
+	// keeps the store from treating that worker as newly started. That matters because the newest worker's Limits win
+	// if workers disagree.
 	HasBegun bool `json:"-"`
 }
 
@@ -159,10 +160,10 @@ type RenewLease struct {
 	Lease  Lease
 	Length time.Duration // how long the lease lasts from now, capped at MaxLease; 0 is DefaultLease
 
-	// Overdue says that the job's handler has outlasted its timeout, and still runs. The store records the overrun as
-	// the job's LastError, and counts the job as failing since its claim, so that alerts see it. The job keeps its
-	// lease and its attempts, and can still be completed. Python and Node workers set the field. A store that doesn't
-	// keep [Occurrence].FailingSince can ignore it.
+	// Overdue reports that the job's handler is still running after its timeout. Python and Node workers set it. The
+	// store saves the overrun as the job's LastError, and marks the job as failing since its claim, so that alerts see
+	// it. The job keeps its lease and its attempts, and can still be completed. A store that doesn't keep
+	// [Occurrence].FailingSince can ignore the field.
 	Overdue bool
 }
 
@@ -179,11 +180,12 @@ type CompleteOccurrence struct {
 	Scope countersign.Scope
 	Lease Lease
 
-	// ClosesGivenUp is for a job that compensates for a quarantined job, one that has failed for good. The completion
-	// then also cancels the quarantined job, if there is one: see [JobOptions].CloseAfterGiveUp.
+	// ClosesGivenUp applies when the job being completed has cleaned up after another job that failed for good. It
+	// makes the completion also cancel the failed job, if that is still quarantined: see [JobOptions].CloseAfterGiveUp.
 	ClosesGivenUp bool `json:",omitzero"`
 
-	// Burst groups the completion requests that a server sends at the same time, so that they share a commit.
+	// Burst lets several job completions share one commit. A server sets it on the requests that it sends to the store
+	// at the same time.
 	Burst *runner.Burst `json:"-"`
 }
 
@@ -205,8 +207,9 @@ type FailOccurrence struct {
 	// job has been held so far, but is at least [FirstRetry] and at most [LongestRetry].
 	Hold bool `json:",omitzero"`
 
-	// Discard cancels the job, instead of quarantining it for an operator: see [Discard]. It requires Never. A
-	// workflow's job is not cancelled, but waits as with Hold.
+	// Discard cancels the failed job, instead of quarantining it for an operator: see [Discard]. The field Never must
+	// be set too. If the job runs a workflow, it is not cancelled, but waits for a new deployment, as with the field
+	// Hold.
 	Discard bool `json:",omitzero"`
 }
 
@@ -235,23 +238,25 @@ type ReleaseOccurrence struct {
 	// with Until never counts as a failed attempt.
 	Until time.Time `json:",omitzero"`
 
-	// Uncounted lets the job be delayed any number of times, as [Snooze] does: this release doesn't count towards
-	// MaxPostponements. A Delay of exactly one microsecond is then a special value. It only moves the job behind the
-	// other due jobs, and leaves the job's FailingSince unchanged.
+	// Uncounted exempts this release from [MaxPostponements], the limit on how often a job can be delayed. [Snooze]
+	// uses it.
+	//
+	// With Uncounted, a Delay of exactly one microsecond has a special meaning: move the job behind the other due jobs.
+	// Such a release leaves [Occurrence].FailingSince unchanged.
 	Uncounted bool `json:",omitzero"`
 
 	// Throttles is the name of a [Limit] to pause: none of the limit's jobs starts until Delay has passed. The pause
 	// lasts at most [MaxThrottle]: see [Limit.Throttled]. A name that no worker has defined pauses nothing.
 	Throttles string `json:",omitzero"`
 
-	// WithinQueue keeps a remote caller from pausing the jobs of other queues. A server sets it if the caller is not
-	// authorised for all queues of Scope.EventStore. The store then accepts Throttles only for a per-key limit, because
-	// all those queues share any other limit.
+	// WithinQueue forbids the request to pause jobs in other queues. A server sets it for a remote caller that is not
+	// authorised for all queues of Scope.EventStore. The field Throttles can then name only a limit that counts jobs
+	// per key, because any other limit is shared by all those queues.
 	WithinQueue guarded.Flag `json:"-"`
 
-	// Setback says which problem has made a worker or a consumer release the job: a failure, a database outage, or an
-	// external call with an unknown outcome. It changes the job's status that operators see, and can change the job's
-	// position in the queue. It never changes the job's number of attempts.
+	// Setback is the problem that kept the job from finishing: a failure, a database outage, or an external call with
+	// an unknown outcome. Operators see it in the job's status. It can change the job's position in the queue, but
+	// never the job's number of attempts.
 	Setback jobwait.Setback `json:"-"`
 }
 
@@ -280,8 +285,8 @@ type ReadOccurrence struct {
 	Scope countersign.Scope
 	ID    string
 
-	// OnlyCurrentRound lets the store leave out a workflow's old step results: those from before the workflow last
-	// restarted itself with continue-as-new.
+	// OnlyCurrentRound allows the store to omit a workflow's old step results. A result is old if it was stored before
+	// the workflow last restarted itself (continue-as-new).
 	OnlyCurrentRound bool `json:"-"`
 }
 

@@ -27,8 +27,8 @@ import (
 //  3. The store validates the Record with [Record.Check], and inserts the job unless its [ID] exists already.
 //  4. If the store doesn't know the job kind yet, Job.Record registers the kind and sends the record again.
 //
-// A job's id is a hash of its queue, its kind and its idempotency id. So the client can repeat a request after an
-// unknown outcome, and never makes a second job.
+// A job's id is a hash of its queue, its kind and its idempotency id. So if the client doesn't know whether a request
+// has committed, it can repeat the request without creating a second job.
 
 // RecordOptions are the options of [Job.Record]. The zero value enqueues a new job that is due at once.
 type RecordOptions struct {
@@ -91,15 +91,16 @@ type Recorder interface {
 	trigger.Store
 }
 
-// Record enqueues a job. In a transaction, workers see the job only after the commit. o can be nil. The result's
-// AlreadyRecorded is false if the job is new. If the job kind is not registered, Record registers it with a schema that
-// accepts any payload.
+// Record enqueues a job with the payload p. o can be nil. If tx is a transaction, workers see the job only after the
+// commit. The result's AlreadyRecorded is false if the job is new. If the job kind is not registered, Record registers
+// it with a schema that accepts any payload.
 //
-// If a [Worker] on the same store has a free slot, the job can be stored with its lease, and is then [InProgress] from
-// the beginning: see "When a job starts" in the package's documentation.
+// If a [Worker] on the same store has a free slot, the job can be leased to that worker as it is stored. The job is
+// then [InProgress] from the beginning: see "When a job starts" in the package's documentation.
 //
-// In a handler's transaction on a database server, a job without an ID is checked against the cached payload schema of
-// its kind. If that schema or the queue has changed, the handler runs again.
+// On a database server, calling Record in a handler's transaction can make that handler run again. There, a job without
+// an ID is checked against a cached payload schema of its kind. The handler runs again if that schema or the queue has
+// changed.
 //
 // The errors are those of [Client.Record]. If you call Record again after an [*UnknownOutcomeError], only an ID
 // prevents a second job.
@@ -132,8 +133,8 @@ func (j untypedJob) record(ctx context.Context, tx Recorder, p any, o *RecordOpt
 		}
 		recorded, err = client.Record(ctx, record)
 	}
-	// A job with a random id is new even if the store has found that id: an earlier try of this call has stored the
-	// job, and the reply was lost. Report a duplicate only if the store returns another job, which holds the UniqueKey.
+	// Don't report a job as a duplicate of itself. If the store already has this call's random id, then a retry has
+	// found the job of an earlier try whose reply was lost. A real duplicate has another id, and the same UniqueKey.
 	if o.ID == "" && recorded.AlreadyRecorded {
 		recorded.AlreadyRecorded = recorded.ID != ID(client.scope, j.name, record.IdempotencyID)
 	}
@@ -170,8 +171,8 @@ func encodePayload(p any) ([]byte, error) {
 	return text, nil
 }
 
-// queueOfCall returns the queue that a method of [Job] works in. That is named, the Scope that the user has passed, if
-// it is set. Otherwise a kind with PerTenant uses the queue of the context's tenant, and any other kind the default
+// queueOfCall returns the queue that a method of [Job] works in. If the user has passed a scope, named, that is the
+// queue. Otherwise a job kind with PerTenant uses the queue of the tenant in ctx. Any other kind uses the default
 // queue. Call [untypedJob.checkCall] first.
 func (j untypedJob) queueOfCall(ctx context.Context, named countersign.Scope) (countersign.Scope, error) {
 	return jobstep.QueueOfCall(ctx, j.name, j.options.PerTenant, named)
@@ -294,9 +295,9 @@ type Record struct {
 	// waiting or in progress: see [RecordOptions].
 	UntilEnded bool `json:",omitzero"`
 
-	// HasRandomID is set by [Job.Record] if it has generated a random IdempotencyID. The store need not look up such an
-	// id to know that it is new, and retention need not keep the id. The flag has no effect on an id that doesn't have
-	// the generated form.
+	// HasRandomID says that [Job.Record] has generated the IdempotencyID at random, so the job can't be a duplicate by
+	// id. The store can skip looking up the id, and need not remember it after retention has deleted the job. The flag
+	// is ignored if the id doesn't have the format of a generated one.
 	HasRandomID guarded.Flag `json:"-"`
 
 	// Meta is the metadata to store with the job, in place of the values that [countersign.WithMeta] has put in the
@@ -315,8 +316,8 @@ func (r Record) Check() error {
 	return r.check()
 }
 
-// CheckTick is like [Record.Check], but also accepts the id and the Kind that are reserved for a tick, the job that a
-// schedule enqueues at one of its times. A store uses it for the records that [Schedule].Tick returns.
+// CheckTick validates a job that a schedule enqueues. It is like [Record.Check], but also accepts the idempotency id
+// and the Kind that are reserved for schedules. A store calls it for the records that [Schedule].Tick returns.
 func (r Record) CheckTick() error {
 	r.Kind = Application
 	return r.check()
@@ -396,8 +397,9 @@ type RecordOccurrences struct {
 	// [Job.RecordAll] sets it for the stores that are built on package engine. Other stores may ignore it.
 	IsBulk bool `json:",omitzero"`
 
-	// Trace is the tracing context to store with the jobs, in place of the one that the store's telemetry finds in the
-	// call's context. A server sets it for its remote caller. A third-party implementation of [Queue] may ignore it.
+	// Trace is the distributed tracing context to store with the jobs. If it is empty, the store takes the tracing
+	// context from the call's ctx. A server sets it for its remote caller. A third-party implementation of [Queue] may
+	// ignore it.
 	Trace string `json:"-"`
 }
 
@@ -491,7 +493,7 @@ func RecordFollowUp(ctx context.Context, tx interface {
 	}
 }
 
-// RecordStartup enqueues a job of the kind trigger, which says that a process has started. process identifies this
+// RecordStartup enqueues a job to announce that a process has started. trigger is the job kind. process identifies this
 // start, for example with a random string. payload is encoded as JSON.
 func (c *Client) RecordStartup(ctx context.Context, trigger, process string, payload any) (Recorded, error) {
 	return c.recordLife(ctx, trigger, process, Startup, payload)

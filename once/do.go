@@ -52,10 +52,10 @@ type Message struct {
 	// If a message is published again, its result's age counts from the latest publication.
 	PublishedAt time.Time
 
-	// PublishedNow is for messages that have no time of publication, like HTTP requests. Each delivery counts as
-	// published when it arrives. So retention can delete the handler's stored result when it is old, and a delivery
-	// that comes after that is handled like a new message. Repeated deliveries don't prolong the life of the stored
-	// result.
+	// PublishedNow uses the time of arrival as the message's publication time. Set it for messages that have no such
+	// time, like HTTP requests, so that retention can delete the handler's stored result when it is old. Repeated
+	// deliveries don't prolong the life of that result. A delivery that comes after the deletion is handled like a new
+	// message.
 	PublishedNow bool
 }
 
@@ -111,11 +111,11 @@ type handler func(ctx context.Context, tx Tx) (answer any, err error)
 // repeats is how many times a message is handled again while it is unknown whether its transaction has committed.
 const repeats = 6
 
-// do runs the handler for a message, unless the message was handled before, and decodes the stored result into answer.
-// answer must point to a zero value, which stays zero after an error. store is the user's database, which db wraps.
+// do implements [Do] without type parameters, so that the code is not compiled again for each result type: see package
+// [untyped]. It runs the handler unless the message was handled before. Then it decodes the handler's stored result
+// into answer.
 //
-// do is the body of [Do]. It has no type parameters, so that it is not compiled again for each result type: see package
-// [untyped].
+// answer must point to a zero value, which stays zero after an error. store is the user's database, which db wraps.
 func do(ctx context.Context, db Database[Tx], store any, m Message, handle handler, answer any) (err error) {
 	if err := checkUsage(m.Handler, ctx != nil, db != nil, handle != nil); err != nil {
 		return err
@@ -160,8 +160,8 @@ func do(ctx context.Context, db Database[Tx], store any, m Message, handle handl
 	return nil
 }
 
-// checkUsage returns a [*UsageError] if the handler's name is invalid, or if an argument of [Do] is nil. context,
-// database and function each say that the corresponding argument is not nil.
+// checkUsage returns a [*UsageError] if [Do] was called with an invalid handler name or a nil argument. The three flags
+// are true if Do's context, database and handler function, respectively, are not nil.
 func checkUsage(handler string, context, database, function bool) error {
 	var reason string
 	switch err := countersign.CheckIdentity("handler's name", handler); {
@@ -182,8 +182,8 @@ func checkUsage(handler string, context, database, function bool) error {
 // handleOnce runs the handler unless a result or a refusal is already stored for the message, and returns what is
 // stored. If the handler refuses the message, handleOnce stores that refusal in a second transaction.
 func handleOnce(ctx context.Context, db Database[Tx], key Key, handle func(ctx context.Context, tx Tx) ([]byte, error)) (*Record, error) {
-	// label identifies the person whose data the handler has worked on. If the handler refuses the message, the label
-	// is stored with the refusal, so that erasing that person's data finds the refusal.
+	// label identifies the person whose data the handler has worked on. If the handler rejects the message with
+	// [Refuse], label is stored with the rejection, so that a request to erase that person's data finds it.
 	var label datasubject.Label
 	record, err := recordOnce(ctx, db, key, func(ctx context.Context, tx Tx) (Record, error) {
 		answer, err := handle(ctx, tx)
@@ -191,7 +191,8 @@ func handleOnce(ctx context.Context, db Database[Tx], key Key, handle func(ctx c
 		return Record{Key: key, Answer: answer}, err
 	})
 	failed, ok := errors.AsType[*handlerFailed](err)
-	// The message has already passed validation, so ErrMalformed here means that Do was called wrongly.
+	// Report ErrMalformed from the database as a wrong call of Do. The message can't be the cause, because it was
+	// validated before the transaction.
 	if !ok && errors.Is(err, countersign.ErrMalformed) {
 		return nil, &UsageError{Reason: err.Error()}
 	}
@@ -216,8 +217,8 @@ func (e *handlerFailed) Error() string { return e.err.Error() }
 
 func (e *handlerFailed) Unwrap() error { return e.err }
 
-// recordOnce locks a message in a new transaction, and returns the handler's result or refusal that is stored for the
-// message. If there is none, it calls newRecord and stores the result in the same transaction.
+// recordOnce returns the stored outcome of handling a message, and creates that outcome with newRecord if there is
+// none. It runs in one new transaction that locks the message, so that only one delivery stores an outcome.
 func recordOnce(ctx context.Context, db Database[Tx], key Key, newRecord func(ctx context.Context, tx Tx) (Record, error)) (*Record, error) {
 	var record *Record
 	err := db.InTx(runner.ForHandler(ctx), func(ctx context.Context, tx Tx) error {

@@ -67,50 +67,55 @@ type Lane struct {
 	// Tokens is how many jobs the kind's rate limit lets begin now, if Settings has a rate limit: see [Bucket].
 	Tokens int
 
-	// Compensated is set only for a job kind whose jobs clean up after the quarantined jobs of another kind. It is the
-	// lane of that other kind. A clean-up job needs a free concurrency slot and a free order key in both kinds, and
-	// takes them in both. Pausing the other kind pauses both.
+	// Compensated links a kind of clean-up jobs to the job kind that they clean up after. A clean-up job runs when a
+	// job has failed for good. The field is nil for ordinary job kinds.
+	//
+	// A clean-up job needs a free concurrency slot and a free order key in both kinds, and takes them in both. Pausing
+	// the original kind also pauses its clean-up jobs.
 	Compensated *Lane
 
-	// Limits and KeyLimits say how many more jobs each of the kind's named limits lets start. A named limit is a
-	// concurrency or rate limit that job kinds can share. KeyLimits has the limits that count jobs per key, indexed by
-	// the job's LimitKey, and Limits has the others. Lanes with the same limit share one [Allowance] for it.
+	// Limits holds the free capacity of each concurrency or rate limit that this job kind can share with other kinds.
+	// KeyLimits holds the same for limits that count jobs per key, indexed by the job's LimitKey. Job kinds with the
+	// same limit point to the same [Allowance].
 	Limits    []*Allowance
 	KeyLimits map[string][]*Allowance
 
-	// Queue identifies the queue that holds this lane's jobs. A claim takes jobs from its queues round-robin, beginning
-	// with the queue that has the lowest Turn. If the job kinds of one queue differ in Turn, the highest value counts.
+	// Queue identifies the queue that holds this job kind's jobs. Turn is that queue's place in a claim's round-robin
+	// over queues: the lowest Turn is served first. If the job kinds of one queue differ in Turn, the highest value
+	// counts.
 	Queue int64
 	Turn  uint64
 
-	// KindTurn keeps one job kind from using up a limit that it shares with other kinds of its queue. A claim takes
-	// jobs round-robin from the kinds with different values, beginning with the lowest value.
+	// KindTurn is this job kind's place in a claim's round-robin over the kinds of one queue: the lowest value is
+	// served first. Kinds with the same value count as one. The round-robin keeps one kind from using up a limit that
+	// it shares with others.
 	KindTurn uint64
 }
 
 // An Allowance is the free capacity of a named limit, a concurrency or rate limit that job kinds can share. For a limit
 // that counts per key, it is the free capacity of one key.
 type Allowance struct {
-	Jobs int // how many jobs can start now, given the limit's concurrency, rate and pause
+	Jobs int // how many more jobs can start now under this concurrency or rate limit; none while it is paused
 }
 
-// A Candidate is a job that is due, or whose lease has expired. A claim leases the job if its concurrency and rate
-// limits and its order key allow.
+// A Candidate is a job that a claim could lease, because it is due or its lease has expired. The claim skips it if a
+// concurrency or rate limit is used up, or if an earlier job with the same order key is unfinished.
 type Candidate struct {
 	Number   uint64
 	Priority int
 	OrderKey string
-	Attempt  int // how many attempts the job has used of its attempt limit; excludes UncountedAttempts
+	Attempt  int // how many of the job's attempts so far count against its attempt limit
 
 	// IsCompensation says that the job compensates for a quarantined job. It is claimed before the other jobs of its
 	// priority, because the quarantined job has already waited in the queue.
 	IsCompensation bool
 
 	LimitKey string
-	// Rank overrides the job's position in its queue: a lower rank is claimed first. With 0, the position is Number,
-	// the job's sequence number. A job that was put back in the queue, for example postponed by its handler, has a rank
-	// based on its due time. The store also reassigns ranks so that claims alternate between the keys of a per-key
-	// limit.
+	// Rank is the job's position in its queue: a lower rank is claimed first. With 0, the position is Number, the job's
+	// sequence number.
+	//
+	// A requeued job, such as one that its handler has postponed, gets a rank from its due time. The store also sets
+	// ranks for fairness, so that claims alternate between jobs with different LimitKeys.
 	Rank uint64
 }
 
@@ -144,8 +149,8 @@ func WithDefaults(s occurrence.Settings) occurrence.Settings {
 	return s
 }
 
-// allows reports whether a due job can be leased now: its limits have capacity, it is next in its order key, and the
-// worker accepts it.
+// allows reports whether a due job can be leased now. Its concurrency and rate limits must have capacity, and the
+// worker must accept the job. If it has an order key, no other job with that key may be running or ahead of it.
 func (l *Lane) allows(c Candidate) bool {
 	waitsForKey := c.OrderKey != "" && (l.isKeyLive(c.OrderKey) || l.FirstOf[c.OrderKey] != c.Number)
 	return l.HasRoomFor(c.LimitKey) && !waitsForKey && (l.Admit == nil || l.Admit(c))
@@ -179,8 +184,8 @@ func (l *Lane) isKeyLive(key string) bool {
 	return l != nil && (l.LiveKeys[key] || l.Compensated.isKeyLive(key))
 }
 
-// take counts a newly leased job against its kind's concurrency and rate limits, and marks its order key as held. If
-// the job cleans up after a quarantined job of another kind, take also counts it in that kind, l.Compensated.
+// take counts a newly leased job against its kind's concurrency and rate limits, and marks its order key as held. A
+// clean-up job, which runs after another job has failed for good, is also counted in the failed job's kind.
 func (l *Lane) take(c Candidate) {
 	if l == nil {
 		return
@@ -193,9 +198,9 @@ func (l *Lane) take(c Candidate) {
 	l.Compensated.take(c)
 }
 
-// takeNamed counts a newly leased job against the named limits of its kind, which other kinds can share. Unlike
-// [Lane.take], it counts a job that cleans up after another kind's quarantined job only once, and not again for that
-// other kind.
+// takeNamed subtracts a newly leased job from the free capacity of its kind's named limits. These are the concurrency
+// and rate limits that job kinds can share. Unlike [Lane.take], it doesn't update l.Compensated, so no job counts twice
+// against a shared limit.
 func (l *Lane) takeNamed(c Candidate) {
 	for _, a := range l.Limits {
 		a.Jobs--
@@ -223,9 +228,9 @@ func Claim(i Item, r occurrence.ClaimOccurrences, now time.Time) Item {
 	return i
 }
 
-// Void revokes a job's expired lease, because another job gets the job's slot in a shared concurrency limit. The old
-// worker can't renew the lease or store an outcome any more. The job is otherwise unchanged, so the next claim takes it
-// over like any other job whose worker is gone.
+// Void revokes a job's expired lease, so that its worker can no longer renew the lease or store an outcome. Call it
+// when the job's slot in a shared concurrency limit goes to another job. The job is otherwise unchanged, and a later
+// claim can lease it again.
 func Void(i Item) Item {
 	i.Epoch++
 	i.IsVoided = true
@@ -243,11 +248,11 @@ func Exhaust(i Item, now time.Time) Item {
 	return i
 }
 
-// withLostLease adds a lost lease to the job's failure log, if the job's last worker has never reported an outcome.
+// withLostLease adds a "lost lease" entry to the job's failure log, if the job's last attempt has stored no outcome.
 //
-// One lost lease doesn't mark the job as failing, because any crash or deployment can cause one. FailingSince is set
-// only if two attempts in a row lose their leases, and the second has stored no workflow step. LastError is not
-// changed: until the job is quarantined, programs expect it to be an error from their handler.
+// One lost lease doesn't mark the job as failing, because any crash or deployment can cause one. Two in a row do, by
+// setting FailingSince, unless the second attempt has stored a workflow step. LastError stays unchanged, because
+// programs expect their own handler's error there until the job is quarantined.
 func withLostLease(i Item) Item {
 	if i.State != occurrence.InProgress {
 		return i
@@ -265,12 +270,14 @@ func withLostLease(i Item) Item {
 	return i
 }
 
-// A rotation holds the due jobs of one queue that [DecideClaim] has not considered yet. The jobs are grouped by their
-// kind's [Lane].KindTurn, and the claim takes jobs from these groups round-robin.
+// A rotation holds the due jobs of one queue while [DecideClaim] picks jobs to lease. It hands the jobs out round-robin
+// by job kind. Kinds with the same [Lane].KindTurn count as one.
 type rotation struct {
 	queue int64
 	turn  uint64
-	kinds [][]Pick // the queue's due jobs in claim order, grouped by [Lane].KindTurn; the group to serve next is first
+	// kinds holds the queue's due jobs, with one list in claim order for each job kind. Kinds with the same
+	// [Lane].KindTurn share a list. The list to serve next comes first.
+	kinds [][]Pick
 }
 
 // candidatesByQueue groups the due jobs of all job kinds by queue, and returns the queues in the order in which a claim
@@ -332,9 +339,8 @@ func (r *rotation) pop(priority int) Pick {
 	return next
 }
 
-// sendToBack makes the claim take jobs from the queue's other job kinds before it takes another one of l's kind. Kinds
-// with the same KindTurn form one group, and move to the back together. Call it after picking a job of l's kind to
-// lease.
+// sendToBack moves l's job kind to the end of the queue's round-robin order, so that the claim serves the other kinds
+// first. Call it after picking a job of that kind to lease. Kinds with the same KindTurn move together.
 func (r *rotation) sendToBack(l *Lane) {
 	if i := r.indexOf(l); i >= 0 {
 		served := r.kinds[i]
