@@ -36,40 +36,40 @@ var (
 	AnswerByID = table.NewQuery(AnswerTable, "handler message_id", "", table.Confirmed)
 )
 
-// PrunedRow returns the row that stores how far retention has deleted a handler's message results. through is that
-// watermark: the results of messages published up to that time may be gone. The row is in the table of results, with an
-// empty message id, so one query finds both the watermark and a result.
+// PrunedRow returns a marker row that says up to when a message handler's stored results have been cleaned up. The
+// results of messages published up to the time through may be gone. The marker is stored among the results, with an
+// empty message id, so one query finds both the marker and a result.
 //
-// The row's AnsweredAt is the watermark as releases up to 0.13 have last written it, or zero. Those releases wrote the
-// watermark into both time columns, and deleted a result even if its message's key had dead letters.
+// Releases up to 0.13 also wrote that time into the marker's AnsweredAt, which is otherwise zero. Up to that time, a
+// result may be gone even if its message's key had dead letters.
 func PrunedRow(handler string, through time.Time) AnswerRow {
 	return AnswerRow{Record: once.Record{Key: once.Key{Handler: handler, PublishedAt: through}}}
 }
 
-// A MessageIDRow extends an [AnswerRow], the stored result of handling a message. It adds a hash of the message's kind,
-// and whether the message's id must outlast retention. It is written only if one of the two is set, and is usually
-// deleted with the result. It has a table of its own, because adding a column to the results makes SQLite read that
-// whole table.
+// A MessageIDRow stores two extra columns for an [AnswerRow], the stored result of handling a message. One is a hash of
+// the message's type. The other says whether to keep the message's id after the result has expired. The row is written
+// only if one of the two is set. It has a table of its own, because adding a column to the results makes SQLite read
+// that whole table.
 //
-// If retention deletes the result but keeps the id, this row stays. It then takes over the message's body hash, refusal
-// flag and publication time. Retention never scans this table.
+// The row is usually deleted with the result. If the id must be kept, the row stays, and gets a copy of the result's
+// body hash, refusal flag and publication time. The clean-up of expired results never scans this table.
 type MessageIDRow struct {
 	Handler, ID string
-	// AnsweredAt is when the message's result was stored. This row belongs to an [AnswerRow] only if both have the same
-	// time, because a message id can be reused.
+	// AnsweredAt is when the result of handling the message was stored. A message id can be reused, so this row extends
+	// the [AnswerRow] with the same id only if their AnsweredAt is equal too.
 	AnsweredAt time.Time
 	KindSum    int64
 	KeepsID    bool
 
-	// The following fields are zero at first. Retention copies them from the message's [AnswerRow] when it deletes that
-	// row but must keep the message's id.
+	// BodySum, Refused and PublishedAt are zero while the message's result, an [AnswerRow], is stored. They are copied
+	// from that result when it expires, if the message's id must be kept to detect redeliveries.
 	BodySum     []byte
 	Refused     bool
 	PublishedAt time.Time
 }
 
-// The table message_ids, and its look-up by handler and message id. It stores the kind hashes of handled messages, and
-// the message ids that retention must keep.
+// MessageIDTable stores extra data about handled messages: a hash of each message's type, and whether to keep its id
+// after its stored result has expired. Its queries look a message up by handler and id.
 var (
 	MessageIDTable = table.New("message_ids", func(r *MessageIDRow) []table.Column {
 		return []table.Column{
@@ -84,16 +84,16 @@ var (
 		}
 	})
 	messageIDByID = table.NewQuery(MessageIDTable, "handler message_id", "", table.Confirmed)
-	// unconfirmedMessageID finds a handled message's [MessageIDRow] without waiting until that row's commit is durable.
-	// A read that leads to acknowledging the message must wait, and uses messageIDByID.
+	// unconfirmedMessageID looks up a handled message's [MessageIDRow], and may return a row whose commit is not
+	// durable yet. Don't acknowledge a message based on it. Use messageIDByID for that, which waits for durability.
 	unconfirmedMessageID = table.With(messageIDByID)
 )
 
 // IsLeft reports whether retention has deleted the message's stored result, and has left only this row with its id.
 func (r MessageIDRow) IsLeft() bool { return len(r.BodySum) > 0 }
 
-// MessageIDOf returns the row that stores a handled message's kind hash, and whether retention must keep the message's
-// id. a is the stored result of handling that message.
+// MessageIDOf returns the [MessageIDRow] for a, the stored result of handling a message. The row has a hash of the
+// message's type, and says whether to keep the message's id after the result has expired.
 func MessageIDOf(a AnswerRow) MessageIDRow {
 	return MessageIDRow{Handler: a.Handler, ID: a.ID, AnsweredAt: a.AnsweredAt, KindSum: a.KindSum, KeepsID: a.KeepsID}
 }
@@ -105,8 +105,8 @@ func LeftIDOf(a AnswerRow) MessageIDRow {
 	return row
 }
 
-// PutMessageID returns the upsert that stores a handled message's kind hash, and whether retention must keep the
-// message's id. If neither is set in a, the write is empty.
+// PutMessageID returns an upsert of the [MessageIDRow] for a, the stored result of handling a message. That row holds
+// a.KindSum, a hash of the message's type, and the flag a.KeepsID. If both are zero, the write is empty.
 func PutMessageID(a AnswerRow) driver.Write {
 	write := table.Put(MessageIDTable)
 	if a.KindSum != 0 || a.KeepsID {
@@ -132,8 +132,8 @@ func FindAnswers(q *table.Query[AnswerRow]) AnswerLookUp {
 	return AnswerLookUp{Answers: table.Find(q), IDs: table.Find(ids)}
 }
 
-// Add makes the look-up search for the stored result of one message, given by its handler and id. With an empty id, it
-// searches for the time up to which retention has deleted the handler's results: see [PrunedRow].
+// Add adds one message to the look-up, given by its handler and id. An empty id finds the handler's marker row instead,
+// which says up to when its stored results have been deleted: see [PrunedRow].
 func (l AnswerLookUp) Add(handler, id string) {
 	l.Answers.Add(AnswerRow{Record: once.Record{Key: once.Key{Handler: handler, ID: id}}})
 	if id != "" {
@@ -147,9 +147,9 @@ func (l AnswerLookUp) Rows() []AnswerRow {
 	return WithMessageIDs(l.Answers.Rows(), l.IDs.Rows())
 }
 
-// WithMessageIDs fills in KindSum and KeepsID in rows, the stored results of handled messages. The values come from the
-// matching rows in ids. If retention has deleted a message's result but kept its id, a placeholder with IsOnlyID set is
-// appended.
+// WithMessageIDs joins the two tables that describe handled messages. rows are the stored results, and get their
+// KindSum and KeepsID from the matching rows in ids. A message in ids can have no result, because that has expired. For
+// such a message, a placeholder with IsOnlyID set is appended.
 func WithMessageIDs(rows []AnswerRow, ids []MessageIDRow) []AnswerRow {
 	if len(ids) == 0 {
 		return rows
@@ -170,8 +170,8 @@ func WithMessageIDs(rows []AnswerRow, ids []MessageIDRow) []AnswerRow {
 	return rows
 }
 
-// answer returns a placeholder for a message's result that retention has deleted. It identifies the message and has
-// IsOnlyID set, but lacks what the handler returned.
+// answer returns a placeholder result for a handled message whose real result has expired and was deleted. The
+// placeholder identifies the message and has IsOnlyID set. It lacks what the handler returned.
 func (r MessageIDRow) answer() AnswerRow {
 	key := once.Key{Handler: r.Handler, ID: r.ID, PublishedAt: r.PublishedAt, KindSum: r.KindSum, KeepsID: r.KeepsID}
 	copy(key.BodySum[:], r.BodySum)

@@ -50,7 +50,9 @@ type (
 		Sum    [32]byte // the hash of the payload's canonical form
 		Kind   string
 
-		IsGenerated bool // the id was generated and can't be enqueued again, so retention deletes it with the job
+		// IsGenerated says that this library generated the job's id, so nobody can enqueue that id again. This row is
+		// then deleted together with the job, instead of being kept to detect duplicates.
+		IsGenerated bool
 	}
 )
 
@@ -63,14 +65,15 @@ const (
 	Completed   Phase = 4
 	Quarantined Phase = 5
 	Cancelled   Phase = 6
-	// Pruned is an offset: a finished job whose payload was deleted has the phase Completed+Pruned or Cancelled+Pruned.
+	// Pruned is added to the state Completed or Cancelled once the job's payload has been deleted. It is not a state by
+	// itself.
 	Pruned Phase = 10
 )
 
 // KeepsFailures reports whether jobs in this state store the errors of their recent attempts.
 //
-// Completed and cancelled jobs must not store errors, because an error can quote the payload. The quote would survive
-// the payload's deletion, as pruning and erasure keep the column "acts", which has the errors.
+// Completed and cancelled jobs don't, because an error can quote the payload. Deleting such a job's payload does not
+// clear its stored errors, so the quote would survive.
 func (p Phase) KeepsFailures() bool { return p < Completed || p == Quarantined }
 
 // The tables and common queries of jobs. The index that claims scan for due jobs, the "due index", is named
@@ -292,14 +295,14 @@ type DueIndexEntry struct {
 	attempt int
 }
 
-// Entry returns a snapshot by which a claim detects that the job has changed. It has the job's state, its sort key, and
-// the number of its attempts that count against the attempt limit.
+// Entry returns a snapshot of the job's state, its sort key and its number of attempts. A claim compares two snapshots
+// to detect that the job has changed. Attempts that don't count against the attempt limit are left out.
 func (r *OccurrenceRow) Entry() DueIndexEntry {
 	return DueIndexEntry{r.Phase, r.At, r.CountedAttempts()}
 }
 
-// IsInSlot reports whether the job is due and its sort key encodes a limit key. A limit key is a value, such as a
-// customer id, for which a limit is counted separately. See [Slot].
+// IsInSlot reports whether the job is due, and is sorted in the index with the other jobs of its limit key. A limit key
+// is a value, such as a customer id, that has a concurrency or rate limit of its own. See [Slot].
 func (e DueIndexEntry) IsInSlot() bool { return e.Phase == Ready && isSlot(e.at) }
 
 // QueueTrigger returns the primary key of the row with the settings of the job's kind in the job's queue.
@@ -310,8 +313,8 @@ func ItemOf(trigger string) queuerules.Item {
 	return queuerules.Item{Occurrence: occurrence.Occurrence{Trigger: trigger}}
 }
 
-// numberShift is how far the Unix time in µs is shifted left to form a job's sequence number, so that 1,024 jobs fit
-// into each µs.
+// numberShift is the number of low bits in a job's sequence number that tell apart jobs of the same microsecond. The
+// higher bits are the Unix time in µs.
 const numberShift = 10
 
 // NumberAt returns the lowest sequence number that a job enqueued at t can get. These numbers derive from the clock.
@@ -324,12 +327,12 @@ func TimeOfNumber(number uint64) time.Time {
 	return time.UnixMicro(int64(number >> numberShift)) //nolint:gosec // the shift makes it fit
 }
 
-// OccurrenceActs is the content of a job's JSON column "acts": who has retried or cancelled the job, and other fields
-// that few jobs have at a time. A new field here needs no migration, unlike a column of its own.
+// OccurrenceActs holds the fields of a job that are rarely set, such as who has retried or cancelled it. They are
+// stored together as JSON in the column "acts", so adding a field needs no migration.
 type OccurrenceActs struct {
 	Retried, Cancelled occurrence.Act `json:",omitzero"`
-	// KeyErased says that the job's order key was erased while the job ran. Claims must then assume that the job can
-	// have any order key.
+	// KeyErased says that the job's order key was erased while the job ran. Jobs with the same order key must not run
+	// at the same time. So claims treat this job as if it could have any order key.
 	KeyErased bool `json:",omitzero"`
 
 	// ClaimedAt is when a worker claimed the job, in Unix µs. It is valid only while the job is leased. Older releases
@@ -338,14 +341,14 @@ type OccurrenceActs struct {
 	// EarlierAttempts is how many attempts the job had made when an operator last retried it.
 	EarlierAttempts int `json:",omitzero"`
 
-	// HasPlaces says that the running job counts against a shared concurrency limit that had few free slots when the
-	// job was claimed. Other jobs may be waiting for its slot.
+	// HasPlaces says that other jobs may be waiting for this running job to end. It is set if the job's claim took one
+	// of the last free slots of a concurrency limit that several job kinds share.
 	HasPlaces bool `json:",omitzero"`
 	IsVoided  bool `json:",omitzero"`
 
 	Uncounted int `json:",omitzero"` // how many attempts don't count against the attempt limit
-	// HeldSince is when the job was put on hold because the deployed code can't resume it. It is valid only while the
-	// job is waiting or leased. Older releases of this library don't clear it when the job ends.
+	// HeldSince is when the job began to wait for a new deployment, because the deployed code can't resume it. Ignore
+	// it unless the job is waiting or leased: older releases of this library don't clear it when the job ends.
 	HeldSince time.Time `json:",omitzero"`
 	WaitsFor  string    `json:",omitzero"`
 
@@ -366,9 +369,9 @@ type OccurrenceActs struct {
 	// retried.
 	IsStopped bool `json:",omitzero"`
 
-	// Children is how many child workflows of this job are still stored. It is set only once this job's payload has
-	// been deleted. The job's row can't be deleted before those of its children. If neither Children nor HasNoChildren
-	// is set, the count is unknown.
+	// Children is the number of this job's child workflows that are still stored. The job's row must be kept until they
+	// are deleted. The count is stored only after the job's payload has been deleted. Zero means "unknown", unless
+	// HasNoChildren is set.
 	Children      int  `json:",omitzero"`
 	HasNoChildren bool `json:",omitzero"`
 }

@@ -33,19 +33,19 @@ type (
 		Leases int
 
 		RateAt time.Time // when the rate limit's token bucket is full again: see [queuerules.Bucket]
-		// Defined has the options that the program defines for the job kind, in JSON. Claims keep it up to date. It
-		// also saves the program's values of limits that an operator has overridden: see [Overrides].
+		// Defined is the job kind's options as the application's code declares them, in JSON. Claims keep it up to
+		// date. While an operator overrides a limit, the JSON also saves the limit's previous value: see [Overrides].
 		Defined string
 
-		// Turn lets claims take jobs from several queues round-robin. It is when a claim last leased jobs of this kind
-		// from this queue while other queues waited, encoded by [NumberAt]. It is only a hint.
+		// Turn is when a claim last leased jobs of this kind from this queue while other queues were waiting. Claims
+		// use it to serve the queues round-robin. The time is encoded by [NumberAt], and is only a hint.
 		Turn uint64
-		// KeyTurns lets claims share the workers round-robin among limit keys, such as customer ids. It encodes the
-		// keys whose jobs were leased last: see [KeyTurns]. It is only a hint.
+		// KeyTurns records whose jobs were leased last, by limit key: a value such as a customer id. Claims use it to
+		// serve these keys round-robin. It is only a hint. See [KeyTurns] for the encoding.
 		KeyTurns []byte
 
-		// Configured says in JSON which of the job kind's settings were set for this tenant's queue. The other settings
-		// follow the program's defaults for all tenants. Package jobqueue reads and writes it.
+		// Configured lists, in JSON, the job kind's settings that were set specifically for this tenant's queue. All
+		// other settings follow the application's defaults. Package jobqueue reads and writes the JSON.
 		Configured string
 	}
 )
@@ -100,7 +100,7 @@ func (k QueueTriggerKey) Compare(other QueueTriggerKey) int {
 // Key returns the row's primary key.
 func (r QueueTriggerRow) Key() QueueTriggerKey { return QueueTriggerKey{r.Queue, r.Trigger} }
 
-// In returns the search key that finds the jobs of this kind and queue in the stored state p.
+// In returns a search key for the jobs that have r's queue, r's job kind and the state p.
 func (r QueueTriggerRow) In(p Phase) OccurrenceRow {
 	return OccurrenceRow{Queue: r.Queue, Item: ItemOf(r.Trigger), Phase: p}
 }
@@ -113,12 +113,15 @@ func (r QueueTriggerRow) StoppingAt(now time.Time) OccurrenceRow {
 	return row
 }
 
-// IsUnlimited reports whether the job kind has no concurrency limit. Claims don't count the running jobs of such a
-// kind. They set r.Leases to [occurrence.Unlimited] instead, which forces a count if a limit is set later.
+// IsUnlimited reports whether the job kind has no concurrency limit.
+//
+// Claims don't count the running jobs of such a kind. They set the counter r.Leases to [occurrence.Unlimited] instead.
+// If a limit is set later, that value makes the next claim count the jobs.
 func (r QueueTriggerRow) IsUnlimited() bool { return r.LiveLeases == occurrence.Unlimited }
 
-// AreAttemptsUnlimited reports whether the job is retried however often it fails. That is possible only for a job with
-// an order key, so other jobs skip decoding the kind's options. [queuerules.AreAttemptsUnlimited] has the rule.
+// AreAttemptsUnlimited reports whether the job is retried no matter how often it fails: see
+// [queuerules.AreAttemptsUnlimited]. Only a job with an order key can be. That is checked first, to avoid decoding the
+// job kind's options.
 func (r QueueTriggerRow) AreAttemptsUnlimited(job queuerules.Item) bool {
 	return job.OrderKey != "" && queuerules.AreAttemptsUnlimited(job, r.AttemptLimit, r.Definition())
 }
@@ -165,11 +168,11 @@ func EncodeDefinition(d occurrence.Definition) string {
 // The operator's values are in the ordinary limit columns, so claims obey them without knowing of overrides.
 type Overrides struct{ LiveLeases, RateLimit bool }
 
-// hiddenLimits saves the limits that the program has set for a job kind, while an operator overrides them. A field is
-// nil if its limit is not overridden.
+// hiddenLimits saves a job kind's original limits while an operator overrides them, so that they can be restored. A
+// field is nil if its limit is not overridden.
 //
-// It is stored as the last member of the JSON object in the column "defined". If that member is missing, the operator's
-// limits stay only until the program changes them.
+// It is stored as the last member of the JSON object in the column "defined". Without that member, the operator's
+// limits don't count as an override, and the application can replace them.
 type hiddenLimits struct {
 	LiveLeases *int                  `json:",omitzero"`
 	RateLimit  *occurrence.RateLimit `json:",omitzero"`
@@ -178,8 +181,9 @@ type hiddenLimits struct {
 const (
 	overrideKey = `"Override":`
 
-	// noDefinition is a placeholder for a job kind without stored options. An operator's override is stored inside the
-	// options' JSON object, and so needs one. {} would not do, because it means that all options are zero.
+	// noDefinition is the JSON that stands for "this job kind has no stored options". It is needed when an operator
+	// overrides a limit of such a kind, because the override is stored inside the options' JSON object. An empty object
+	// can't be used, because it means that all options are zero.
 	noDefinition = `{"NoDefinition":true}`
 )
 
@@ -224,9 +228,9 @@ func (r QueueTriggerRow) WithoutOverrides() QueueTriggerRow {
 	return r
 }
 
-// WithOverrides returns the row with an operator's limits in effect. limits says which limits to override, and values
-// has their new values. The replaced values are saved in Defined, so that they can be restored. r must have no
-// overrides yet.
+// WithOverrides returns a copy of r in which an operator's values replace the job kind's concurrency limit, rate limit
+// or both. limits says which to replace, and values has the new values. The old values are saved in the field Defined,
+// so that they can be restored. r must have no overrides yet.
 func (r QueueTriggerRow) WithOverrides(limits Overrides, values occurrence.Settings) QueueTriggerRow {
 	var hidden hiddenLimits
 	if limits.LiveLeases {

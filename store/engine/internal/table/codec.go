@@ -15,17 +15,16 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// A codec converts the rows of one table between their Go struct and the driver's values. Every pointer that it gets
-// must point to the row type that it was made for. The generic types ensure that: only a Table[R] hands out the
-// Query[R], Read[R] and Write[R] that use the table's codec.
+// A codec converts the rows of one table between their Go struct and the driver's values.
 //
-// A codec keeps no pointer to a row, so rows stay on their callers' stacks.
+// Its methods take unsafe pointers, which must point to that struct type. The generic wrappers Table[R], Query[R],
+// Read[R] and Write[R] guarantee this. A codec keeps no pointer to a row, so rows stay on their callers' stacks.
 type codec struct {
 	fields  []field // the struct field that each column is bound to, in column order
 	rowSize uintptr
 
-	// last saves allocations when rows repeat a value. It pools slices (*[]any) with the most recently encoded value of
-	// each column. An equal value reuses that interface value instead of allocating a new one.
+	// last is a pool of *[]any, each with the most recently encoded value of every column. If the next row has the same
+	// value in a column, encoding reuses the boxed value and saves an allocation.
 	last sync.Pool
 }
 

@@ -42,8 +42,8 @@ func (r *Read[R]) Add(row R) { (*read)(r).add(rowSlice{unsafe.Pointer(&row), 1})
 //go:noinline
 func (r *read) add(lookUps rowSlice) { r.query.codec.encode(&r.LookUps, r.query.given, lookUps) }
 
-// Expect declares that the read r should find row, as a condition for a later write. It only adds row to r's results,
-// and sends no query. The driver later checks that the database really has this row.
+// Expect sets the row that the read r is expected to find, without running the query. It adds row to r's results. Pass
+// r to the driver as the condition of a write, and the driver compares row with the database.
 func Expect[R any](r *Read[R], row R) {
 	r.Found.Width = len(r.Read.Shown())
 	r.query.codec.encode(&r.Found, r.Read.Shown(), oneRow(unsafe.Pointer(&row)))

@@ -71,14 +71,14 @@ type Batcher[R Request] struct {
 	// rows caches the rows that batches have read and written on a database server, to save later reads. Rows are added
 	// only after the commit.
 	rows *RowCache
-	// busyTimeout is how long a request may wait for its batch to start. A request that is blocked by a row lock may
-	// wait that long again behind other requests for the same row. Waits inside the driver have their own limits.
+	// busyTimeout is the longest time that a request waits for its batch to start. If a row lock then blocks the
+	// request, the same limit applies to waiting behind other requests for that row. The driver has its own timeouts.
 	busyTimeout time.Duration
 	// isRemote says that transactions go to a database server. It is false if the batcher works inside a caller's open
 	// transaction, whatever the database.
 	isRemote bool
-	// isOptimistic lets a batch first try a conditional write based on cached rows, without reading. It has an effect
-	// only if isRemote is set.
+	// isOptimistic makes a batch first try to write without reading, by using cached rows. The write succeeds only if
+	// the cached rows are still current. It has an effect only on a database server: see isRemote.
 	isOptimistic bool
 
 	// queue holds the requests that wait for the next batch. It is nil if db is a caller's open transaction. In that
@@ -99,8 +99,8 @@ type Batcher[R Request] struct {
 // An Executor runs requests with group commit. It is the non-generic interface of a [Batcher], and accepts only
 // requests of that batcher's type.
 //
-// Packages such as jobs keep their batcher in a field of this type, to save compile time. A generic field would make
-// each user package that can reach it compile the batcher and its tables again: see package table.
+// It exists to save compile time. If a struct had a field of the generic type, every package that can reach the struct
+// would compile the Batcher again: see package table.
 type Executor interface {
 	Execute(ctx context.Context, r Request) error
 	ExecuteAlone(ctx context.Context, r Request) error
@@ -285,7 +285,8 @@ func (b *Batcher[R]) finish(ctx context.Context, batch []R, takenAt time.Time, e
 		failAll(batch, err)
 	case isBlocked && needOneLock(batch):
 		failAll(batch, errRunAlone)
-	// Stop splitting the batch to find its blocked requests, or the requests queued behind it could time out.
+	// The batch is still blocked by a lock after half of the timeout. Let each caller retry its own request, so that
+	// the requests queued behind the batch don't time out.
 	case isBlocked && time.Since(takenAt) > b.busyTimeout/2:
 		failAll(batch, errRunAlone)
 	case isBlocked:
@@ -320,7 +321,7 @@ func splitByLock[R Request](batch []R) [2][]R {
 	for cut > 0 && !isBoundary(cut) {
 		cut--
 	}
-	// If all requests up to the middle lock the same row, cut after the last request for that row.
+	// If no cut was found, the whole first half of the requests locks one row. Cut after the last request for that row.
 	for !isBoundary(cut) {
 		cut++
 	}
@@ -380,8 +381,8 @@ func (b *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, isLoo
 		return nil, false, nil
 	}
 	for _, r := range batch {
-		// Give up if a request writes nothing, such as a refused or duplicate one. Only a write verifies the cached
-		// rows, so that request's result could rest on stale data.
+		// Abandon the attempt on cached rows if a request writes nothing, for example because it is refused. Only a
+		// write makes the database verify the cached rows, so that request's result could be based on stale data.
 		if !r.Writes() {
 			return nil, false, nil
 		}
@@ -404,13 +405,13 @@ func failAll[R Request](batch []R, err error) {
 		switch {
 		case !isUnknown:
 			r.Fail(err)
-		// The commit may or may not have succeeded, so a request that writes has an unknown outcome. A duplicate
-		// request gets an unknown outcome too if the standby has not confirmed the commit, because a failover could
-		// still lose the original.
+		// The commit may or may not have succeeded, so a request that wrote something has an unknown outcome. If a
+		// standby server has not confirmed the commit, every request has. For example, a failover could lose the row
+		// that made a request a duplicate.
 		case r.Writes(), errors.Is(err, runner.ErrUnconfirmed):
 			r.Fail(r.UnknownOutcome(unknown.Err))
-		// This request wrote nothing, so it is safe to retry. Its result is not returned, because that may depend on
-		// another request's write, which may not have been committed.
+		// This request wrote nothing, so fail it with an error that is safe to retry. Its own result can't be trusted:
+		// it may depend on another request's write, and the commit of that write is in doubt.
 		default:
 			r.Fail(&store.UnavailableError{Reason: "the transaction that it was decided in may not have been committed", Err: unknown.Err})
 		}

@@ -14,8 +14,9 @@ import (
 
 // A CachedRow is a database row to put in the [RowCache], together with the query that finds it.
 //
-// Only parent rows are cached, whose keys a request needs to find its other rows. They are the rows of queues, stateful
-// entities (owners), event stores, event sequences and event readers (observers).
+// Only parent rows are cached, such as a queue's row. A request needs the parent's key to find the child rows, such as
+// the queue's jobs. The other cached rows are those of stateful entities, event stores, event sequences and event
+// readers.
 type CachedRow struct {
 	Query *driver.Query
 	Row   []any
@@ -52,8 +53,8 @@ type trust uint8
 
 const (
 	trusted trust = iota // the next write may use the cached row instead of reading it
-	// guessFailed means that a write based on the cached row has just failed. The retry must read the row, and then
-	// sets the state to doubted.
+	// guessFailed means that a write has just failed which used the cached row instead of reading it. The next write
+	// must read the row. That read changes the state to doubted.
 	guessFailed
 	// doubted means that writes must read the row instead of using the cached copy. It lasts until such a read matches
 	// the cached copy.
@@ -64,8 +65,8 @@ const (
 // which may be uncommitted, reach r only through [RowCache.Publish].
 func (r *RowCache) Child() *RowCache { return &RowCache{parent: r} }
 
-// Publish copies rows from r, the cache of a user's transaction, to the store's shared cache. It copies only the rows
-// that are cached under the index of the query q. Call it after the transaction has committed.
+// Publish copies rows from a user's transaction's cache, r, to the cache that the whole store shares. Call it after the
+// transaction has committed. Only rows that the query q can look up are copied.
 func (r *RowCache) Publish(q *driver.Query) {
 	along := lookUpKey(q).along
 	r.mu.Lock()
@@ -128,8 +129,8 @@ func (r *RowCache) get(at cacheKey) cacheEntry {
 	return entry
 }
 
-// put stores a row in the cache. The entry keeps its trust, which says whether writes may use it instead of reading. If
-// the cache is full, put empties it first. The caller must hold r.mu.
+// put stores a row in the cache. If writes were told not to rely on the row's old copy, that also holds for the new
+// one. If the cache is full, put empties it first. The caller must hold r.mu.
 func (r *RowCache) put(at cacheKey, row []any) {
 	if r.known == nil || len(r.known) > maxCachedRows {
 		r.known = map[cacheKey]cacheEntry{}
@@ -159,17 +160,17 @@ func (r *RowCache) distrust(same []cacheKey) {
 	}
 }
 
-// updateTrust decides whether writes may again use a row's cached copy instead of reading, after such a write has
-// failed. They may once a fresh read matches the cached copy. row is that fresh read, cut to the columns that a
-// conditional write compares.
+// updateTrust checks whether a cached row has become reliable again. After a write based on the cached copy has failed,
+// writes read the row from the database first. They may skip that read again once it has matched the cached copy. row
+// is the result of such a read, with only the columns to compare.
 func (r *RowCache) updateTrust(q *driver.Query, row []any) {
 	at := rowKey(q, row)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	entry := r.known[at]
 	switch {
-	// A write based on the cached row has just failed. Keep reading before writes, even if this read finds the row
-	// unchanged: the cause may have been a duplicate id, and more duplicates may follow.
+	// This is the first read since a write based on the cached row failed. Don't trust the cache yet, even if the row
+	// is unchanged. The write may have failed on a duplicate id, and more duplicates may follow.
 	case entry.trust == guessFailed:
 		entry.trust = doubted
 	case entry.trust == doubted && reflect.DeepEqual(entry.row[:len(row)], row):
@@ -201,8 +202,8 @@ func (c Recalled) Key() (key int64, ok bool) {
 	return c.row[0].(int64), true
 }
 
-// Refresh updates the cache with a row that was read from the database after the cache look-up c. It returns c with the
-// new row.
+// Refresh stores a freshly read row in the cache, in place of the row that the cache look-up c has found. It returns c
+// with the new row.
 //
 // If another goroutine has updated the cache entry since that look-up, the entry is left alone. The read took no lock,
 // so the other goroutine's row may be newer.
@@ -223,9 +224,10 @@ func RecallKey[R any](r *RowCache, q *table.Query[R], lookUp R) (key int64, ok b
 	return Recall(r, q, lookUp).Key()
 }
 
-// RecallOwner returns the cached row of an owner (a stateful entity, such as an order), or the zero row if none is
-// cached. Don't use the columns that schedule the owner's outbox messages: they can be stale, because delivering
-// messages changes them without updating the cache.
+// RecallOwner returns the cached row of a stateful entity, such as an order. It returns the zero row if none is cached.
+//
+// Don't use the row's columns that schedule outbox messages. Message delivery changes them without updating the cache,
+// so they can be stale.
 func RecallOwner(r *RowCache, id string) (schema.OwnerRow, Recalled) {
 	cached := Recall(r, schema.LockOwner, schema.OwnerRow{ID: id})
 	if cached.row == nil {
@@ -235,9 +237,9 @@ func RecallOwner(r *RowCache, id string) (schema.OwnerRow, Recalled) {
 	return table.Typed(schema.OwnerTable, driver.Read{Query: &schema.LockOwner.Query, Found: found}).Row(0), cached
 }
 
-// RememberLaterOwners updates the cache with the owners (stateful entities, such as orders) that a read has found. It
-// caches an owner only if its Position, which grows with its history, is higher than the cached one. The read must
-// select all columns, and need not lock the rows.
+// RememberLaterOwners caches the rows of stateful entities, such as orders, that a read has found. It skips a row
+// unless it is newer than the cached copy, judged by its Position. The read must select all columns, and need not lock
+// the rows.
 func RememberLaterOwners(r *RowCache, read *table.Read[schema.OwnerRow]) {
 	for i, owner := range read.Rows() {
 		if known, cached := RecallOwner(r, owner.ID); known.Position < owner.Position {
@@ -270,12 +272,12 @@ type trackingTx struct {
 	cached []CachedRow
 	byKey  map[primaryKey]int // the index in cached of each collected row
 
-	// guessedFrom is the row cache from which optimistic writes take their rows instead of reading. Each row that this
-	// transaction reads is compared with it, to learn whether the cached copy can be trusted again. It is nil if the
-	// batcher makes no optimistic writes.
+	// guessedFrom is the row cache that optimistic writes use instead of reading the database. This transaction
+	// compares the rows that it reads with that cache, to learn whether their cached copies are reliable. It is nil if
+	// optimistic writes are off.
 	guessedFrom *RowCache
-	// isLoose says that comparing a cached row with the stored one ignores the columns that outbox delivery changes:
-	// see [comparedColumns].
+	// isLoose says to ignore some columns when a cached row is compared with the stored one. They are the columns that
+	// the delivery of outbox messages changes: see [comparedColumns].
 	isLoose bool
 }
 
@@ -319,8 +321,8 @@ func (t *trackingTx) Write(ctx context.Context, writes ...driver.Write) error {
 		for _, q := range cachedQueries {
 			if q.Table == w.Table {
 				t.written(q, w)
-				// Apply the write once: all cached queries of a table use the same index, and so share their cache
-				// entries.
+				// Stop at the first query for this table. Its other queries share the same cache entries, so the write
+				// must not be applied again.
 				break
 			}
 		}
@@ -328,8 +330,8 @@ func (t *trackingTx) Write(ctx context.Context, writes ...driver.Write) error {
 	return t.Tx.Write(ctx, writes...)
 }
 
-// written applies the write w to the rows that this transaction has collected for the cache. Inserted rows are added.
-// An update is ignored if its row was not collected.
+// written updates the transaction's in-memory copies of rows to reflect the write w. The copies go into the cache after
+// the commit. An insert adds a copy. An update of a row that has no copy is ignored.
 func (t *trackingTx) written(q *driver.Query, w driver.Write) {
 	for i := range w.Len() {
 		given := w.Row(i)

@@ -77,9 +77,10 @@ type watchedDriver struct {
 	newer func(context.Context) error
 }
 
-// WatchSchema wraps db so that its errors say when a newer release of this library has migrated the database. After a
-// statement finds the tables unusable, newer is called to check for such a migration. If newer returns an error, that
-// one is reported instead. If newer is nil, WatchSchema returns db.
+// WatchSchema wraps db so that its errors say when a newer release of this library has migrated the database.
+//
+// The callback newer checks for such a migration, and returns an error if it finds one. It is called when a statement
+// finds the tables unusable, and its error replaces the statement's. If newer is nil, WatchSchema returns db.
 func WatchSchema(db driver.Driver, newer func(context.Context) error) driver.Driver {
 	if newer == nil {
 		return db
@@ -87,8 +88,8 @@ func WatchSchema(db driver.Driver, newer func(context.Context) error) driver.Dri
 	return watchedDriver{db, newer}
 }
 
-// explain replaces a [*store.UnusableError] with the error about a newer schema, if the database has one. It returns
-// other errors unchanged.
+// explain makes a [*store.UnusableError] more specific if its cause is that a newer release of this library has
+// migrated the database. It then returns an error that says so. Otherwise it returns err.
 func (d watchedDriver) explain(ctx context.Context, err error) error {
 	if _, unusable := errors.AsType[*store.UnusableError](err); !unusable {
 		return err
@@ -114,8 +115,9 @@ func (d watchedDriver) Transact(ctx context.Context, body func(context.Context, 
 	return d.explain(ctx, d.Driver.Transact(ctx, body))
 }
 
-// UnaskedRow returns the error for a look-up that has returned a row with another text key than it asked for. name is
-// that row's key. This happens if the database compares texts with a collation instead of byte by byte.
+// UnaskedRow returns the error for a look-up by a text key that has found a row with a different key. name is the key
+// of the found row. This happens if the database compares text with a collation, such as a case-insensitive one,
+// instead of byte by byte.
 func UnaskedRow(read *driver.Read, name string) error {
 	return &store.UnusableError{Reason: fmt.Sprintf(
 		"the driver has found %.80q in table %s when it was asked for another name: names must be compared byte by byte, without a collation",

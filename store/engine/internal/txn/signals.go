@@ -119,8 +119,8 @@ func (n *Notices) Take() map[string]bool {
 	return set
 }
 
-// IdlePause is how long an idle worker waits between two polls for jobs, unless a notification wakes it. It is a little
-// over a second, so that these polls and those for due schedules together make at most one query a second.
+// IdlePause is how long an idle worker waits between two polls for jobs, unless a notification wakes it. The aim is at
+// most one query a second while idle. The pause is a little over a second, because schedules are polled too.
 const IdlePause = 1100 * time.Millisecond
 
 // nothingNew is the text of the error for a wait whose context ends before anything was found.
@@ -153,12 +153,11 @@ func UntilFound[T any](ctx context.Context, db driver.Driver, s *Shared, notice 
 	}
 }
 
-// InTurn calls poll while it holds the named in-process lock, so that goroutines poll for the same work one at a time.
-// Otherwise they would run into each other's row locks. If it can't get the lock within wait, it returns no results and
+// InTurn calls poll under the in-process lock with the given name. Goroutines thus poll for the same work one at a
+// time, and don't block on each other's row locks. If InTurn can't get the lock within wait, it returns no results and
 // no error.
 //
-// It skips the lock if wait is not positive, or if joined is set, which means that the caller is in a user's
-// transaction.
+// It calls poll without the lock if wait is not positive, or if the caller is in a user's transaction (joined).
 func InTurn[T any](ctx context.Context, s *Shared, name string, wait time.Duration, joined bool, poll func() ([]T, time.Duration, error)) ([]T, time.Duration, error) {
 	if wait > 0 && !joined {
 		unlock, err := s.Claims.Lock(ctx, name, wait)
@@ -219,8 +218,8 @@ func (s *Shared) Heard(notice string) {
 // never delayed.
 const WorkNotice = "queue\x1f"
 
-// minCooldown and maxCooldown bound the random pause between two wake-ups of this process's workers by other processes'
-// notifications of new work.
+// minCooldown and maxCooldown bound a random pause that throttles wake-ups. After another process's notification has
+// woken the local workers, the same notification can't wake them again during that pause.
 const minCooldown, maxCooldown = 50 * time.Millisecond, 150 * time.Millisecond
 
 // cooldowns limits how often other processes' notifications of new work wake this process's workers. After each
@@ -231,8 +230,8 @@ type cooldowns struct {
 	byNotice map[string]*cooldown
 }
 
-// A cooldown is a short period after a wake-up of the workers, during which the same notification does not wake them
-// again. hasHeard says that it has arrived again, so the workers must be woken when the period ends.
+// A cooldown is a short period after a notification has woken the workers. If the same notification arrives again in
+// that period, it only sets hasHeard. The workers are then woken when the period ends.
 type cooldown struct{ hasHeard bool }
 
 // hear wakes the listeners of a notification, and starts a cooldown: a short period that delays further wake-ups. If a
@@ -267,8 +266,9 @@ func (all *cooldowns) end(notice string, c *cooldown) (hasHeard bool) {
 	return current.hasHeard
 }
 
-// FoundWork ends the current delay of wake-ups for a notification of new work. If a wake-up was held back, it happens
-// now. Call it when a poll has found work, so that a process that has the queue to itself starts each job at once.
+// FoundWork stops throttling the named notification of new work, and delivers any wake-up that the throttle has
+// delayed. Call it when a poll has found work. A process that is the only one to serve a queue then starts each job at
+// once.
 func (s *Shared) FoundWork(notice string) {
 	if s.cooldowns.end(notice, nil) {
 		s.Signals.Wake(notice)
