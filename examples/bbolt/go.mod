@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270109092708-617c6ec2bcfa
+	github.com/countersign/countersign v0.0.0-20270109101728-e7d87c9d1cda
 	go.etcd.io/bbolt v1.4.3
 )
 
