@@ -111,8 +111,9 @@ func (c *crowd) run(f func()) {
 	require.ErrorIs(c.t, during(c.t, c.worker, f), context.Canceled)
 }
 
-// backlogs are the lengths of the handlers of a backlog.
-var backlogs = map[string]time.Duration{"quick": 200 * time.Millisecond, "slow": 3 * time.Second, "hung": hangs}
+// backlogs are the lengths of the handlers of a backlog. The quick ones never end at the instant of a spare claim.
+// Otherwise the scheduler would decide how many slots that claim finds free, and so which kind waits for a later one.
+var backlogs = map[string]time.Duration{"quick": 193 * time.Millisecond, "slow": 3 * time.Second, "hung": hangs}
 
 // duringEachBacklog calls f while a worker of each size works off each sort of backlog of the kind "letter".
 func duringEachBacklog(t *testing.T, otherKinds []string, f func(t *testing.T, c *crowd, length time.Duration)) {
