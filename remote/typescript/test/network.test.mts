@@ -84,8 +84,10 @@ describe("a worker on a bad network", { concurrency: true }, () => {
     const isLost = (method: string) => runs > 0 && isBlocked && /Renew|Complete/.test(method);
     const proxy = await startHttpProxy(t, url, (method) => (isLost(method) ? { status: 502 } : undefined));
     const { id } = await client.record(kind, 1);
-    startWorker(t, { url: proxy.url, leaseMs: 600, concurrency: 1 }, kind, () => runs++);
-    await eventually(() => proxy.count("CompleteOccurrences") > 9); // their pauses outlast the lease
+    const leaseMs = 6_000; // so long that a claim which is sent in its first half also ends within it on a busy machine
+    startWorker(t, { url: proxy.url, leaseMs, concurrency: 1 }, kind, () => runs++);
+    await eventually(() => runs > 0);
+    await sleep(leaseMs + 1_000);
     isBlocked = false;
     await reaches(id, "completed");
     assert.equal(runs, 1);
