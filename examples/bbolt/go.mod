@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270109101728-e7d87c9d1cda
+	github.com/countersign/countersign v0.0.0-20270109105528-1f0e2c8c9874
 	go.etcd.io/bbolt v1.4.3
 )
 
