@@ -1,12 +1,14 @@
 package postgres_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
@@ -161,6 +163,34 @@ func TestHandlersThatRaceForAnIDRunOnce(t *testing.T) {
 	}
 	assert.EqualValues(t, ids, winners.Load())
 	assert.Equal(t, before+ids*rivals, s.sales(t))
+}
+
+func TestTriedRecordNotifiesWorkersOnlyOfANewJob(t *testing.T) {
+	parallel(t)
+	var hasNotified atomic.Bool
+	w := &wire{before: func(sent []byte) bool {
+		if bytes.Contains(sent, []byte("pg_notify")) {
+			hasNotified.Store(true)
+		}
+		return false
+	}}
+	s := wired(t, w, "exec", nil)
+	silent, err := postgres.New(t.Context(), s.Pool(), &postgres.Options{PollOnly: true})
+	require.NoError(t, err)
+	defer silent.Close()
+	ship := func(s *postgres.Store, id string) {
+		require.NoError(t, s.InTx(t.Context(), func(ctx context.Context, tx *postgres.Tx) error {
+			return errorOf(shipping.Record(ctx, tx, 0, &occurrence.RecordOptions{ID: id}))
+		}))
+	}
+	ship(silent, "old")
+
+	for range 3 { // the first call only fills the cache
+		ship(s, "old")
+	}
+	assert.Never(t, hasNotified.Load, 200*time.Millisecond, 10*time.Millisecond)
+	ship(s, "new")
+	assert.Eventually(t, hasNotified.Load, patience, time.Millisecond)
 }
 
 func TestTriedRecordKeepsItsDataSubject(t *testing.T) {
