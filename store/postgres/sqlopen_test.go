@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/backendtest"
@@ -90,6 +91,21 @@ func TestPreparedStatementKnowsTheTypesOfItsParameters(t *testing.T) {
 			assert.Equal(t, want, got)
 			require.NoError(t, errorOf(insert.ExecContext(t.Context(), args...)))
 		}
+	})
+}
+
+func TestPreparedStatementSendsATimeLikeAnyOtherStatement(t *testing.T) {
+	parallel(t)
+	onOneConnection(t, func(t *testing.T, _ *pgxpool.Pool, db *sql.DB) {
+		const text = "SELECT concat_ws('|', $1::timestamp, $2::date)"
+		at := time.Date(2026, time.June, 1, 1, 30, 0, 0, time.FixedZone("", 2*60*60))
+		query, err := db.PrepareContext(t.Context(), text)
+		require.NoError(t, err)
+		defer query.Close()
+		var want, got string
+		require.NoError(t, db.QueryRowContext(t.Context(), text, at, at).Scan(&want))
+		require.NoError(t, query.QueryRowContext(t.Context(), at, at).Scan(&got))
+		assert.Equal(t, want, got)
 	})
 }
 

@@ -20,7 +20,7 @@ import (
 // that this costs no round trips, the server describes each text once for all connections, and the statement runs like
 // any other. The description makes up for what a statement on the server would do better:
 //
-//   - It has the types of the parameters, which pgx lacks in the modes exec and simple_protocol.
+//   - It shows which parameters are JSON, which pgx can't tell in the modes exec and simple_protocol.
 //   - It shows that a table has changed. pgx's cached statement would then fail once on each connection, and can't be
 //     dropped from outside. So the text gets a comment that names its new types, and pgx takes it for another one.
 //
@@ -201,7 +201,7 @@ func runPrepared[Result any](
 			text += fmt.Sprintf("\n/* types %x */", described.shape)
 		}
 		if s.conn.connector.lacksTypes {
-			sent = encodeAsText(conn.TypeMap(), described.parameters, args)
+			sent = encodeJSON(conn.TypeMap(), described.parameters, args)
 		}
 		if result, err = send(ctx, text, sent); !isStaleStatement(err) {
 			break
@@ -221,13 +221,19 @@ func isStaleStatement(err error) bool {
 	return e != nil && (e.Routine == "RevalidateCachedQuery" || e.Routine == "PortalSetResultFormat")
 }
 
-// encodeAsText returns the arguments in the text forms of their parameters' types. pgx would otherwise go by their Go
+// encodeJSON returns the arguments with those for json and jsonb parameters as text. pgx would otherwise go by their Go
 // types, and take a []byte for a bytea. An argument that can't be encoded stays, so that pgx decides about it.
-func encodeAsText(types *pgtype.Map, parameters []uint32, args []sqldriver.NamedValue) []sqldriver.NamedValue {
+//
+// Arguments of other types stay too, so that they mean the same as in a statement that is not prepared. For example,
+// pgx converts a time to UTC in these modes, while the encoding for a timestamp or a date would keep its local clock.
+func encodeJSON(types *pgtype.Map, parameters []uint32, args []sqldriver.NamedValue) []sqldriver.NamedValue {
 	args = slices.Clone(args)
 	for i := range min(len(args), len(parameters)) {
 		if isOption(args[i].Value) {
 			break
+		}
+		if parameters[i] != pgtype.JSONOID && parameters[i] != pgtype.JSONBOID {
+			continue
 		}
 		switch text, err := types.Encode(parameters[i], pgtype.TextFormatCode, args[i].Value, []byte{}); {
 		case err != nil:
