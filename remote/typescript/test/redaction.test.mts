@@ -94,11 +94,20 @@ describe("the error of a handler", { concurrency: true }, () => {
     const { stored } = await fail(t, async () => {
       throw new Error(`calling ${address}`, { cause: await fetch(address) });
     });
-    assert.equal(stored, `Error: calling ${origin}: [Response]`);
+    assert.equal(stored, `Error: calling ${origin}: { status: 403 }`);
     const plain: unknown = { message: "declined", code: 402, ...headers };
     const thrown = await fail(t, () => {
       throw plain;
     });
     assert.deepEqual(Object.values(thrown), Array(2).fill("{ message: 'declined', code: 402 }"));
+  });
+
+  it("keeps the reason in an API's answer or in a list of errors", async (t) => {
+    const address = `${origin}/hooks/${secret}`;
+    const wrap = async (cause: unknown) => (await fail(t, () => Promise.reject(new Error(`calling ${address}`, { cause })))).stored;
+    const refused: unknown = await clients.axios(address).catch((error: unknown) => error);
+    const answer = { status: 402, error: "declined", headers };
+    const reasons = `[${String(refused)}, { status: 402, error: 'declined' }, [Array]]`;
+    assert.equal(await wrap([refused, answer, Object.entries(headers)]), `Error: calling ${origin}: ${reasons}`);
   });
 });
