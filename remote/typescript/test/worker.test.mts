@@ -121,13 +121,12 @@ describe("a worker", { concurrency: true }, () => {
     const kind = newKind();
     const lines: string[] = [];
     const logger = pino({}, { write: (line) => lines.push(line) });
-    const { stop } = startWorker(t, { url, logger }, kind, () => Promise.reject(new Never("gone")));
+    const { stop } = startWorker(t, { url, logger, attend: false }, kind, () => Promise.reject(new Never("gone")));
     const { id } = await client.record(kind, 1);
     assert.equal((await reaches(id, "quarantined")).attempt, 1);
     await stop();
-    const [failed = "", quarantined = ""] = lines.filter((line) => line.includes(`"job":"${id}"`));
-    assert.match(failed, /"err":\{"type":"Never".*"msg":"an attempt has failed"/);
-    assert.match(quarantined, /"error":"Never: gone","stack":".*worker\.test.*a job is quarantined/);
+    assert.match(lines[0] ?? "", new RegExp(`"job":"${id}".*"err":{"type":"Never".*"msg":"an attempt has failed"`));
+    assert.match(lines[1] ?? "", /"error":"Never: gone","stack":".*worker\.test.*a job is quarantined/);
   });
 
   it("logs the message, the error and its stack with winston", async (t) => {
