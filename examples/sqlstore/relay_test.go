@@ -42,7 +42,7 @@ func commitEffects(t *testing.T, db *sqlstore.Store, owner string, ids ...string
 const relayVariable = "SQLSTORE_TEST_RELAY_ADDRESS"
 
 // TestRelayProcess is the process that [TestKilledRelayLosesNoEffect] kills. It prints each publication, and hangs in
-// the second one.
+// the second one. It has room for only one owner, so it can't take the effects that are meant for its parent.
 func TestRelayProcess(t *testing.T) {
 	address := os.Getenv(relayVariable)
 	if address == "" {
@@ -57,7 +57,7 @@ func TestRelayProcess(t *testing.T) {
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // in case its parent has died
 	defer cancel()
-	options := relay.Options{Lease: relay.MaxLease, Timeout: time.Hour}
+	options := relay.Options{Concurrency: 1, Lease: relay.MaxLease, Timeout: time.Hour}
 	t.Error(relay.New(open(t, address), publish, options).Run(ctx))
 }
 
