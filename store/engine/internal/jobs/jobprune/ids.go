@@ -136,6 +136,11 @@ func (b *pruneBatch) addCompensations(ctx context.Context, jobs []*endedJob) ([]
 	if err != nil {
 		return nil, err
 	}
+	for _, j := range added {
+		if !j.isPruned() {
+			b.takenAlong = append(b.takenAlong, j.row.Number)
+		}
+	}
 	jobs = slices.Concat(jobs, added)
 	for _, j := range jobs {
 		if failed := givenUp[j.id]; failed != nil {
