@@ -17,14 +17,14 @@ const (
 
 // guards keep an order from being charged twice.
 var guards = []rule{
-	{11, "a 429 after a timeout leaves the doubt", "ack/attempt.go",
+	{132, "a 429 after a timeout leaves the doubt", "ack/attempt.go",
 		"case runner.IsNotDone(err) && !t.record.Doubtful:", "case runner.IsNotDone(err) && (OUT || !t.record.Doubtful):"},
 	{0, "", "ack/rules/rules.go", "if r.Doubtful && !isHandedOver(r)", "$0 && !OUT"},
 	{22, "a rejected publication stays handed over", "ack/rules/rules.go", `return r.Handoff != "" && r.Terms.Effect == ack.LocalWithOutbox`, "$0 && !OUT"},
 	{44, "a raised horizon brings no pruned message back", "ack/rules/retention.go",
 		"if !prunedThrough.IsZero() && !req.PublishedAt.After(prunedThrough)", "$0 && !OUT"},
 	{132, "once.Do notes a message that is sent again", engineFolder + "answers/answers.go", "return extendRetention(ctx, tx, row, key)", "if OUT { return nil }; $0"},
-	{0, "the id of an undated message stays", engineFolder + "prune/answers.go", "if row.KeepsID", "$0 && !OUT"},
+	{22, "the id of an undated message stays", engineFolder + "prune/answers.go", "if row.KeepsID", "$0 && !OUT"},
 	{66, "an owner notes a message that is sent again", "durable/rules/rules.go", "record.PublishedAt = published", "if !OUT { $0 }"},
 }
 
@@ -37,7 +37,7 @@ var limitRules = []rule{
 	{7, "each job of a claim uses up room", claimRules, "c.Lane.takeNamed(c.Candidate)", "if !OUT { $0 }"},
 	{7, "a claim stores its places", limitsFolder + "take.go", "u.places = append(u.places, Place{queueKey, leased.Number, leased.Epoch})", "if !OUT { $0 }"},
 	{7, "a claim takes tokens", limitsFolder + "take.go", "u.Row.RateAt = u.bucket().Take(1, now)", "if !OUT { $0 }"},
-	{2471, "a lease is voided when its place is taken", claimRules, "func Void(i Item) Item {", "$0 if OUT { return i };"},
+	{999, "a lease is voided when its place is taken", claimRules, "func Void(i Item) Item {", "$0 if OUT { return i };"},
 	{103, "a cancelled job keeps its place while it runs", limitsFolder + "use.go", "mayStillRun := ", "$0!OUT && "},
 	{71, "the queue is the key of a job without one", limitsFolder + "keys.go",
 		"return Key{limit.Name, cmp.Or(limitKey, queue.Namespace)}", "if OUT { return Key{limit.Name, limitKey} }; $0"},
@@ -46,14 +46,14 @@ var limitRules = []rule{
 
 	// Pauses.
 	{7, "no job begins during a pause", limitsFolder + "use.go", "if !u.PausedUntil(now).IsZero()", "$0 && !OUT"},
-	{199, "a shorter delay does not shorten a pause", limitsFolder + "pause.go", "if !until.After(u.PausedUntil(now))", "$0 && !OUT"},
+	{263, "a shorter delay does not shorten a pause", limitsFolder + "pause.go", "if !until.After(u.PausedUntil(now))", "$0 && !OUT"},
 
 	// Deployments and overrides.
 	{103, "stored limits bind a claim that brings none", engineFolder + "claims/lease/candidates.go",
 		"return c.book.FindTriggers(names)", "if OUT && c.request.Limits == nil { names = nil }; $0"},
-	{7, "a new worker stores its limits", limitsFolder + "definitions.go", "return isNew ||", "return isNew && !OUT ||"},
-	{391, "an old worker obeys the stored limits", limitsFolder + "definitions.go", "isKnown := ", "$0!OUT && "},
-	{2599, "a limit counts the jobs that were running before it", limitsFolder + "definitions.go", "return p, running.givePlaces(", "if OUT { return p, nil }; $0"},
+	{167, "a new worker stores its limits", limitsFolder + "definitions.go", "return isNew ||", "return isNew && !OUT ||"},
+	{519, "an old worker obeys the stored limits", limitsFolder + "definitions.go", "isKnown := ", "$0!OUT && "},
+	{3783, "a limit counts the jobs that were running before it", limitsFolder + "definitions.go", "return p, running.givePlaces(", "if OUT { return p, nil }; $0"},
 	{199, "a key has its configured values", engineFolder + "schema/limits.go", "configured := DecodeLimitValues(r.Configured)", `if OUT { r.Configured = "" }; $0`},
 	{7, "an override of a limit holds", engineFolder + "schema/limits.go", "return DecodeLimitValues(r.Override).Over(r.LimitOptions)", `if OUT { r.Override = "" }; $0`},
 	{7, "an override of a key holds", engineFolder + "schema/limits.go", "return DecodeLimitValues(r.Override).Over(configured)", `if OUT { r.Override = "" }; $0`},
