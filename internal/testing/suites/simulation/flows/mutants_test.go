@@ -7,7 +7,7 @@ import (
 )
 
 func withoutRules() ruleout.Simulation {
-	return ruleout.Simulation{ModuleRoot: "../../../../..", Groups: []ruleout.Group{{Rules: ruleout.Rules(rules), LastSeed: 20_000}}}
+	return ruleout.Simulation{ModuleRoot: "../../../../..", Groups: []ruleout.Group{{Rules: ruleout.Rules(rules), LastSeed: 60_000}}}
 }
 
 // Whoever moves a rule in the library learns of it at once, and not only in make thorough.

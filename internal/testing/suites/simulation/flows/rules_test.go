@@ -58,7 +58,7 @@ var rules = []rule{
 	{23, "a failure undoes the steps", "flow/end.go", "if s.undo != nil", "$0 && !OUT"},
 	{77, "undos run in reverse order of the history", "flow/end.go",
 		"return cmp.Compare(b.of.Position, a.of.Position)", "if OUT { return cmp.Compare(a.of.Position, b.of.Position) }; $0"},
-	{5736, "the history orders the undos, and not the code", "flow/end.go", "slices.SortFunc(f.undos,", "slices.Reverse(f.undos); if OUT { for i := range f.undos { f.undos[i].of.Position = -i } }; $0"},
+	{20020, "the history orders the undos, and not the code", "flow/end.go", "slices.SortFunc(f.undos,", "slices.Reverse(f.undos); if OUT { for i := range f.undos { f.undos[i].of.Position = -i } }; $0"},
 	{23, "only what has succeeded is undone", "flow/end.go", "if undo.of.HasSucceeded()", "if (undo.of.HasSucceeded() || OUT)"},
 	{48, "an undo that has failed for good holds the flow", "flow/step.go", "case IsFinal(err) && s.isUndo():", "$0 if OUT { return s.finish(flowstore.Outcome{}) };"},
 	{64, "a final error after an irreversible step undoes nothing", "flow/end.go", "case f.isIrreversible:", "case f.isIrreversible && !OUT:"},
