@@ -183,7 +183,10 @@ func TestHiddenPoolIsToldFromTheStores(t *testing.T) {
 	}
 
 	larger := stdlib.OpenDBFromPool(callersPool(t, setting(dsn, "pool_max_conns", "4")))
-	crowd(t, 3, onHandle(larger), larger.PingContext)
+	onLarger := onHandle(larger)
+	// The first transaction tells the pools apart. Those that begin before it has connected wait for the store's slot.
+	require.NoError(t, onLarger(t.Context(), larger.PingContext))
+	crowd(t, 3, onLarger, larger.PingContext)
 
 	inTx := onHandle(stdlib.OpenDBFromPool(pool))
 	done := make(chan error, 1)
