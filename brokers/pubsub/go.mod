@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	cloud.google.com/go/pubsub/v2 v2.9.0
-	github.com/countersign/countersign v0.0.0-20270109191236-31af93e5b0ac
+	github.com/countersign/countersign v0.0.0-20270109191738-39147e60f62f
 	github.com/googleapis/gax-go/v2 v2.27.0
 	github.com/stretchr/testify v1.12.1
 	google.golang.org/api v0.304.0

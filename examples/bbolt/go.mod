@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270109191236-31af93e5b0ac
+	github.com/countersign/countersign v0.0.0-20270109191738-39147e60f62f
 	go.etcd.io/bbolt v1.4.3
 )
 

@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/bufbuild/protocompile v0.14.1
-	github.com/countersign/countersign v0.0.0-20270109191236-31af93e5b0ac
+	github.com/countersign/countersign v0.0.0-20270109191738-39147e60f62f
 	github.com/stretchr/testify v1.12.1
 	google.golang.org/protobuf v1.36.12
 )
