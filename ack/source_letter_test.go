@@ -68,7 +68,7 @@ func TestRejectedBodyIsKeptUnlessSomebodyElseDecides(t *testing.T) {
 
 // letterless returns a store that takes refusals, and asks failure each time that its dead letters are reached.
 func letterless(db *memory.Store, failure func() error) letterlessLedger {
-	return letterlessLedger{db, db, port.Carry[letterlessLedger](letterlessPort{port.Of(db), failure})}
+	return letterlessLedger{db, db, port.Carry[*letterlessLedger](letterlessPort{port.Of(db), failure})}
 }
 
 type letterlessLedger struct {

@@ -2,17 +2,18 @@ package sqlitetest
 
 import (
 	"context"
-	"path/filepath"
 	"testing"
 
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/store/sqlite"
 )
 
-// New returns an empty database in a temporary folder of the test. It needs no server.
+// New returns an empty database in a temporary folder of the test. It needs no server. The migrations run once in a
+// process, and each database is a copy of their result, with a store id of its own.
 func New(t testing.TB) *countersigntest.Database[*sqlite.Store] {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "test.db")
+	path := sqlitetemplate.NewFile(t)
 	return countersigntest.New(t, func(ctx context.Context, o countersigntest.Options) (*sqlite.Store, error) {
 		return sqlite.Open(ctx, path, &sqlite.Options{Clock: o.Clock, Faults: o.Faults})
 	})

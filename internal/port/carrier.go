@@ -35,17 +35,22 @@ const (
 func (c Carrier) carried() Carrier { return c }
 
 // Carry returns a Carrier that holds p, the storage engine's internal API. The engine's Store and Tx embed the result,
-// so that other packages of the library can get p from them with [Of]. Host is the embedding type.
-func Carry[Host any](p Port) Carrier { return Carrier{port: p, host: reflect.TypeFor[Host]()} }
+// so that other packages of the library can get p from them with [Of]. Host is a pointer to the embedding type,
+// for the reason that [marker] gives.
+func Carry[Host any](p Port) Carrier { return Carrier{port: p, host: reflect.TypeFor[Host]().Elem()} }
 
 // Unwrapped is a marker that allows the library to skip a database backend's methods, and call the storage engine
 // directly. A backend of type T embeds Unwrapped[T] to promise that its methods hide none of the engine's data.
 //
 // The marker counts only for T itself. A user's wrapper that embeds the backend has another type, so its methods are
 // never skipped.
-type Unwrapped[T any] struct{}
+type Unwrapped[T any] = marker[*T]
 
-func (Unwrapped[T]) unwrappedType() reflect.Type { return reflect.TypeFor[T]() }
+// A marker remembers the type that P points to. P is a pointer because all pointers share one instance of generic code.
+// With a struct, every package that uses the backend would compile all of that struct's promoted methods again.
+type marker[P any] struct{}
+
+func (marker[P]) unwrappedType() reflect.Type { return reflect.TypeFor[P]().Elem() }
 
 // Wrap returns the Carrier that a store.Wrapper around db embeds. It gives access to the internal engine API of db, and
 // records that a user's wrapper may intercept calls.

@@ -88,7 +88,7 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 		Ledger:       ledger.New(h, &process.ledger),
 		Acts:         acts.New(h),
 		AnswerReader: answers.NewReader(h),
-		carrier:      port.Carry[Tx](p),
+		carrier:      port.Carry[*Tx](p),
 		telemetry:    h.Telemetry,
 	}
 	*p = txPort{operations: operations{jobs.KindPausesOf(queues), h.DB, sealer, tx.Ledger, queues, tx.Relays}, tx: tx}

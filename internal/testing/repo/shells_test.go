@@ -4,11 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"reflect"
 	"runtime"
-	"strconv"
 	"strings"
 	"testing"
 	"text/template"
@@ -53,15 +51,8 @@ func machineCodeBytes(t *testing.T, name string, count int) (total int) {
 	file := filepath.Join(t.TempDir(), name+".go")
 	require.NoError(t, os.WriteFile(file, []byte(source.String()), 0o600))
 
-	archive := goList(t, "-export", "-f", "{{.Export}}", file)[0]
-	symbols, err := exec.CommandContext(t.Context(), "go", "tool", "nm", "-size", archive).Output()
-	require.NoError(t, err)
-	for line := range strings.Lines(string(symbols)) {
-		if fields := strings.Fields(line); len(fields) > 3 && strings.EqualFold(fields[2], "T") { // address, size, kind, name
-			size, err := strconv.Atoi(fields[1])
-			require.NoError(t, err)
-			total += size
-		}
+	for _, function := range compiledFunctions(t, file) {
+		total += function.bytes
 	}
 	return total
 }

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -72,6 +73,44 @@ func TestUsersCompileNoGenericsOfTheEngine(t *testing.T) {
 		assert.Empty(t, instancesIn(pkg), "%s can reach these types from engine.Store or engine.Tx. "+
 			"Look at their fields, and at the signatures of all their methods, and so on. Make such a method a function.", pkg)
 	}
+}
+
+// For a struct that is a type argument, the compiler generates all promoted methods again, in each package that can
+// reach the generic type. A store has a hundred of them: see port.Unwrapped.
+func TestUsersCompileNoMethodOfTheStore(t *testing.T) {
+	countCopies := func(pkg string) (copies int) {
+		for _, function := range compiledFunctions(t, pkg) {
+			if strings.HasSuffix(function.name, ".CommitOwner") {
+				copies++
+			}
+		}
+		return copies
+	}
+	require.Positive(t, countCopies(libraryPath+"store/engine"), "the search finds no method of the store")
+	assert.Zero(t, countCopies("./testdata/user"), "a user's package compiles the methods of a store or a transaction. "+
+		"Pass a pointer to that struct as the type argument.")
+}
+
+// A compiledFunction is a symbol of machine code.
+type compiledFunction struct {
+	name  string
+	bytes int
+}
+
+// compiledFunctions compiles a package or a file, and returns its functions, also those that the compiler has generated.
+func compiledFunctions(t *testing.T, pkg string) (functions []compiledFunction) {
+	t.Helper()
+	archive := goList(t, "-export", "-f", "{{.Export}}", pkg)[0]
+	symbols, err := exec.CommandContext(t.Context(), "go", "tool", "nm", "-size", archive).Output()
+	require.NoError(t, err)
+	for line := range strings.Lines(string(symbols)) {
+		if fields := strings.Fields(line); len(fields) > 3 && strings.EqualFold(fields[2], "T") { // address, size, kind, name
+			size, err := strconv.Atoi(fields[1])
+			require.NoError(t, err)
+			functions = append(functions, compiledFunction{name: strings.Join(fields[3:], " "), bytes: size})
+		}
+	}
+	return functions
 }
 
 // The author of a backend builds the command without the drivers of the built-in ones.

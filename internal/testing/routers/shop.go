@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/internal/testing/acceptance"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -23,7 +24,7 @@ type Shop struct {
 // NewShop returns an empty shop, and removes it when the test ends.
 func NewShop(t *testing.T) Shop {
 	t.Helper()
-	db, handle := open(t, acceptance.NewPlace(t, acceptance.SQLite))
+	db, handle := open(t, acceptance.Place{Kind: acceptance.SQLite, DSN: sqlitetemplate.NewFile(t)})
 	_, err := handle.ExecContext(t.Context(), "CREATE TABLE orders (id text)")
 	require.NoError(t, err)
 	return Shop{DB: db, handle: handle}

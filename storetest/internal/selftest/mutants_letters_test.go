@@ -39,7 +39,7 @@ func (p brokenPort) Letters() deadletter.Store {
 // asFault returns a fault that hands out the broken store instead of the sound one.
 func (l brokenLetters) asFault() fault {
 	return fault{carrier: func(b *broken) port.Carrier {
-		return port.Carry[broken](brokenPort{port.Of(b.Backend).(inspect.Port), l})
+		return port.Carry[*broken](brokenPort{port.Of(b.Backend).(inspect.Port), l})
 	}}
 }
 
