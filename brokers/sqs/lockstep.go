@@ -3,4 +3,4 @@ package sqs
 import "github.com/countersign/countersign/internal/lockstep"
 
 // If this line does not compile, the module and the library are of different releases.
-const _ = lockstep.UpdateAllCountersignModulesTogether015
+const _ = lockstep.UpdateAllCountersignModulesTogether016

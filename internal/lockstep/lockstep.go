@@ -2,6 +2,6 @@
 // meaning can change without a change of their signatures.
 package lockstep
 
-// UpdateAllCountersignModulesTogether015 is named by each nested module, and renamed by each release. So a mix of
+// UpdateAllCountersignModulesTogether016 is named by each nested module, and renamed by each release. So a mix of
 // releases fails to compile, with an error that says what to do.
-const UpdateAllCountersignModulesTogether015 = true
+const UpdateAllCountersignModulesTogether016 = true

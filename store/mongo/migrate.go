@@ -40,10 +40,10 @@ type step struct {
 //
 // Step 5 begins the eighth format, and shuts out all releases up to 0.13: see fence.go.
 //
-// Step 6 tells release 0.15 from 0.14, and shuts nobody out.
+// Steps 6 and 7 tell releases 0.15 and 0.16 from the ones before them, and shut nobody out.
 var steps = []step{
 	{oldestLibrary: 1, run: createRows}, {oldestLibrary: 1}, {oldestLibrary: 1}, {oldestLibrary: 3, run: recordOnly},
-	{oldestLibrary: 5, run: fenceCollections}, {oldestLibrary: 5, run: recordOnly},
+	{oldestLibrary: 5, run: fenceCollections}, {oldestLibrary: 5, run: recordOnly}, {oldestLibrary: 5, run: recordOnly},
 }
 
 // recordOnly is a step whose only effect is its document among the versions.

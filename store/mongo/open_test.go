@@ -114,15 +114,15 @@ func TestNewVerifiesTheSchema(t *testing.T) {
 	require.ErrorIs(t, err, store.ErrClosed)
 
 	// A newer schema that this library may still use, and one that it may not.
-	_, err = versions.InsertOne(t.Context(), bson.D{{Key: "_id", Value: int64(7)}, {Key: "oldest_library", Value: int64(6)}})
-	require.NoError(t, err)
-	_, err = mongo.New(t.Context(), client, opts)
-	require.NoError(t, err)
 	_, err = versions.InsertOne(t.Context(), bson.D{{Key: "_id", Value: int64(8)}, {Key: "oldest_library", Value: int64(7)}})
 	require.NoError(t, err)
 	_, err = mongo.New(t.Context(), client, opts)
+	require.NoError(t, err)
+	_, err = versions.InsertOne(t.Context(), bson.D{{Key: "_id", Value: int64(9)}, {Key: "oldest_library", Value: int64(8)}})
+	require.NoError(t, err)
+	_, err = mongo.New(t.Context(), client, opts)
 	require.ErrorAs(t, err, &schema)
-	assert.Equal(t, store.SchemaVersionError{Found: 8, Oldest: 7, Known: 6}, *schema)
+	assert.Equal(t, store.SchemaVersionError{Found: 9, Oldest: 8, Known: 7}, *schema)
 	require.ErrorAs(t, mongo.Migrate(t.Context(), client, opts), &schema)
 }
 

@@ -131,9 +131,9 @@ func TestShardMigratesAStoreThatHasTheLayout(t *testing.T) {
 	t.Parallel()
 	c := newConvertible(t)
 	c.shard()
-	deleted, err := c.collection("schema").DeleteMany(t.Context(), bson.M{"_id": bson.M{"$in": bson.A{5, 6}}})
+	deleted, err := c.collection("schema").DeleteMany(t.Context(), bson.M{"_id": bson.M{"$in": bson.A{5, 6, 7}}})
 	require.NoError(t, err)
-	require.EqualValues(t, 2, deleted.DeletedCount)
+	require.EqualValues(t, 3, deleted.DeletedCount)
 	assert.NoError(t, createOwners(t.Context(), c.shard(), "a"))
 }
 

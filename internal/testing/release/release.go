@@ -62,13 +62,16 @@ const Thirteenth Commit = "4fd670cb135a9e98f4d1d060257b069542b11ed1"
 // Fourteenth is release 0.14, which has the eighth stored format.
 const Fourteenth Commit = "27c560895987cf118cc9644b55806d625fc36e38"
 
+// Fifteenth is release 0.15, which has the eighth stored format.
+const Fifteenth Commit = "52474a1988c30141ab334f5978267894b1e492b3"
+
 // Newest is the only release whose examples are tested with the current code, and whose processes run alongside it.
-const Newest = Fourteenth
+const Newest = Fifteenth
 
 // All returns the releases, the newest first.
 func All() []Commit {
 	return []Commit{
-		Fourteenth, Thirteenth, Twelfth, Eleventh, Tenth, Ninth, Eighth,
+		Fifteenth, Fourteenth, Thirteenth, Twelfth, Eleventh, Tenth, Ninth, Eighth,
 		Seventh, Sixth, Fifth, Fourth, Third, Second, First,
 	}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // releasedSteps is how many schema steps the newest release has.
-const releasedSteps = 18
+const releasedSteps = 19
 
 // SQLite checks every row of a STRICT table for ADD COLUMN, and holds the write lock meanwhile.
 func TestNewStepsAddColumnsOnlyToSmallTables(t *testing.T) {

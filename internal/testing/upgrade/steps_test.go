@@ -38,7 +38,7 @@ func countSteps(t *testing.T, version, kind string) (n int) {
 }
 
 // releasedMongoVersion is the schema version of the newest release on MongoDB.
-const releasedMongoVersion = 5
+const releasedMongoVersion = 6
 
 // fencedOut is the last release that a migration shuts out.
 const fencedOut = release.Thirteenth

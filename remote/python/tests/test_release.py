@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from support import HANG, ROOT
 
-RELEASE = "27c560895987cf118cc9644b55806d625fc36e38"
+RELEASE = "52474a1988c30141ab334f5978267894b1e492b3"
 
 # The release's own tests that use each kind of call. Most others test only the package.
 SERVER_TESTS = [

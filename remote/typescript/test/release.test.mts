@@ -7,7 +7,7 @@ import { it } from "node:test";
 import ts from "typescript";
 import { temporaryFolder } from "./server.mjs";
 
-const release = "27c560895987cf118cc9644b55806d625fc36e38";
+const release = "52474a1988c30141ab334f5978267894b1e492b3";
 const current = dirname(import.meta.dirname);
 
 /** The release's own tests that use each kind of call. Most others test only the package. */

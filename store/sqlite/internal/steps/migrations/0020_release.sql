@@ -1,0 +1,1 @@
+-- This step changes no table, and shuts nobody out. Its row in the table of versions tells release 0.16 from 0.15.
