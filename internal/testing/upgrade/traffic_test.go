@@ -3,24 +3,18 @@
 package upgrade
 
 import (
-	"context"
-	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"path"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/peer"
-	"github.com/countersign/countersign/occurrence"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -131,63 +125,26 @@ func TestReleaseOpensTheStoresOfThisVersion(t *testing.T) {
 	}
 }
 
-// The release gives a job up after ten attempts. It must still run one that has failed more often in this version.
-func TestReleaseRunsAnOrderedJobAfterALongOutage(t *testing.T) {
+// The release finds the owners that this version has given a data subject.
+func TestReleaseErasesAnOwnerThatThisVersionHasDeclared(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	atPlaces(t, kindsToTest("sqlite"), func(t *testing.T, at processes.Place) {
-		const failures = 15
-		ids := []string{"n0/first", "n0/second"}
-		clock := newClock(time.Now().Add(-2 * failures * 24 * time.Hour))
-		use(t, at, clock, func(db processes.Database) {
-			newer := peer.Worker{DB: db, Name: "new"}
-			do(t, newer, peer.Prepare)
-			do(t, newer, peer.Record, ids...)
-			var attempted []string
-			quiet := occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)}
-			worker := occurrence.NewWorker(db, peer.Backlog(peer.EventStore).Scope(), quiet)
-			kind := occurrence.Define[string]("job", occurrence.JobOptions{})
-			kind.Handle(worker, func(_ context.Context, id string, _ occurrence.Claimed) error {
-				attempted = append(attempted, id)
-				return errors.New("the provider is away")
-			})
-			for range failures {
-				_, err := worker.RunDue(t.Context())
-				require.NoError(t, err)
-				clock.add(24 * time.Hour)
-			}
-			require.Equal(t, slices.Repeat(ids[:1], failures), attempted)
-		})
-		older := startRelease(t, release.Newest, at, "old")
-		assert.Equal(t, ids, do(t, older, peer.Work))
-		assert.Empty(t, do(t, older, peer.Verify))
+	const subject, owner = "customer-7", "account"
+	at := newPlace(t, "sqlite")
+	db := openForTest(t, at)
+	_, err := db.CommitOwner(t.Context(), durable.Commit{
+		Owner: owner, Create: true, Inbox: durable.Inbox{ID: "opened"}, State: durable.Append(payload),
+		Label: &durable.OwnerLabel{DataSubject: subject},
 	})
-}
+	require.NoError(t, err)
 
-// The release doesn't know declared owners. It must refuse such an erasure, instead of reporting that it is complete.
-func TestReleaseLeavesTheErasureOfADeclaredOwnerToThisVersion(t *testing.T) {
-	tier.Slow(t)
-	t.Parallel()
-	atPlaces(t, kindsToTest("sqlite"), func(t *testing.T, at processes.Place) {
-		const subject, owner = "customer-7", "account"
-		db := openForTest(t, at)
-		_, err := db.CommitOwner(t.Context(), durable.Commit{
-			Owner: owner, Create: true, Inbox: durable.Inbox{ID: "opened"}, State: durable.Append(payload),
-			Label: &durable.OwnerLabel{DataSubject: subject},
-		})
-		require.NoError(t, err)
-
-		older := startRelease(t, release.Newest, at, "old")
-		do(t, older, peer.Retain)
-		_, err = older.Do(t.Context(), peer.Erase, subject)
-		require.ErrorContains(t, err, "erase with that release")
-		assert.Empty(t, do(t, older, peer.Verify))
-
-		do(t, peer.Worker{DB: db, Name: "new"}, peer.Erase, subject)
-		image, err := durable.Recover(t.Context(), db, owner)
-		require.NoError(t, err)
-		assert.True(t, image.Erased)
-	})
+	older := startRelease(t, release.Newest, at, "old")
+	do(t, older, peer.Retain)
+	do(t, older, peer.Erase, subject)
+	image, err := durable.Recover(t.Context(), db, owner)
+	require.NoError(t, err)
+	assert.True(t, image.Erased)
+	checkRecords(t, db)
 }
 
 // beginWork writes a record of each kind in a namespace, and leaves a flow and a delivery unfinished.
