@@ -333,8 +333,11 @@ func TestBackfill(t *testing.T) {
 		reopen := func() { require.NoError(t, engine.Initialise(t.Context(), db.Store)) }
 		testBackfill(t, db.Store, reopen, func() engine.Store { return memory.New().Store })
 	})
-	for _, kind := range []string{"sqlite", "postgres", "mongo"} {
+	for _, kind := range processes.Kinds {
 		t.Run(kind, func(t *testing.T) {
+			if kind != "sqlite" {
+				tier.Thorough(t) // in CI, TestStoresOfReleases has the backfill of the oldest stores on the servers
+			}
 			open := func(at processes.Place) engine.Store {
 				db, err := at.Open(t.Context())
 				require.NoError(t, err)

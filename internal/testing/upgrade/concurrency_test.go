@@ -5,10 +5,8 @@ package upgrade
 import (
 	"bytes"
 	"testing"
-	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/engine/storeadmin"
@@ -76,12 +74,9 @@ func importedLimits(t *testing.T, export []byte) *memory.Store {
 
 func TestUpgradeLiftsOnlyTheDefaultConcurrency(t *testing.T) {
 	t.Parallel()
-	for _, kind := range kindsToTest() {
-		use(t, importInto(t, kind, fixture(t, limitsRelease, limitsFile)), newClock(time.Now()), func(db processes.Database) {
-			for _, queue := range limitedQueues {
-				assert.Equal(t, liftedLimits(queue), concurrenciesIn(t, db, queue), "%s, %+v", kind, queue)
-			}
-		})
+	db := importedLimits(t, fixture(t, limitsRelease, limitsFile))
+	for _, queue := range limitedQueues {
+		assert.Equal(t, liftedLimits(queue), concurrenciesIn(t, db, queue), "%+v", queue)
 	}
 }
 

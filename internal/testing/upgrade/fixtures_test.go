@@ -100,19 +100,17 @@ func (c recordedContent) encode(t *testing.T) []byte {
 	return append(b, "\n}}\n"...)
 }
 
-// kindsToTest returns the databases on which CI runs a test. The others would repeat its evidence, so only make thorough adds them.
-func kindsToTest(inCI ...string) []string {
-	if tier.IsThorough() {
-		return processes.Kinds
-	}
-	return inCI
-}
-
-// atPlaces is [processes.AtEachPlace] for some kinds of databases.
-func atPlaces(t *testing.T, kinds []string, f func(t *testing.T, at processes.Place)) {
-	for _, kind := range kinds {
-		t.Run(kind, func(t *testing.T) { processes.AtPlace(t, kind, f) })
-	}
+// sampledStores has the stores that CI opens, by their folders. Each format has one. The oldest release, whose stores
+// take all steps, the last one before the fence, and the newest one have all kinds of databases.
+var sampledStores = map[string][]string{
+	folderOf1c69713:        processes.Kinds,
+	release.Third.Short():  {"sqlite"},
+	release.Fourth.Short(): {"postgres"},
+	release.Fifth.Short():  {"mongo"},
+	release.Sixth.Short():  {"sqlite"},
+	release.Eighth.Short(): {"sqlite"}, // the last that stores a pause for each kind of flows
+	fencedOut.Short():      storesOf(fencedOut.Short()),
+	release.Newest.Short(): processes.Kinds,
 }
 
 // newPlace returns a place without a database, which is dropped in the end.
@@ -285,16 +283,6 @@ func restore(t *testing.T, version, name string) processes.Place {
 	return at
 }
 
-// importInto returns a place with a new store that has imported an export.
-func importInto(t *testing.T, kind string, export []byte) processes.Place {
-	at := newPlace(t, kind)
-	db, err := at.Open(t.Context())
-	require.NoError(t, err)
-	require.NoError(t, storeadmin.Import(t.Context(), processes.EngineOf(db), bytes.NewReader(export)))
-	require.NoError(t, db.Close())
-	return at
-}
-
 func contentOf(t *testing.T, version, name string) (written recordedContent) {
 	require.NoError(t, json.Unmarshal(fixture(t, version, contentFileOf(version, name)), &written))
 	if version == folderOf1c69713 {
@@ -313,6 +301,9 @@ func TestStoresOfReleases(t *testing.T) {
 	for _, version := range releases(t) {
 		for _, name := range storesOf(version) {
 			t.Run(version+"/"+name, func(t *testing.T) {
+				if !slices.Contains(sampledStores[version], name) {
+					tier.Thorough(t)
+				}
 				at := restore(t, version, name)
 				checkStore(t, version, at, contentOf(t, version, name))
 				if name == "mongo" {

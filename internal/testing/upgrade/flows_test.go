@@ -3,7 +3,6 @@
 package upgrade
 
 import (
-	"bytes"
 	"fmt"
 	"strconv"
 	"strings"
@@ -18,8 +17,6 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
-	"github.com/countersign/countersign/store/engine/storeadmin"
-	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/require"
 )
 
@@ -45,42 +42,23 @@ func finishFlows(t *testing.T, db processes.Database, clock *manualClock) {
 	(&flowshop.Shop{T: t, DB: db, Scope: flowQueue}).Finish()
 }
 
-// This is what the tests of the next release will do with its stores.
-func TestFlowsOfTheFillGoOn(t *testing.T) {
-	tier.Slow(t)
-	t.Parallel()
-	at := newPlace(t, "sqlite")
-	clock := newClock(time.Date(2026, 12, 22, 9, 0, 0, 0, time.UTC))
-	use(t, at, clock, func(db processes.Database) { fill(t, db, clock) })
-	use(t, at, clock, func(db processes.Database) {
-		finishFlows(t, db, clock)
-		checkRecords(t, db)
-	})
-}
-
-// The flows begin in each kind of database, and pass through memory to end in the next kind.
+// The flows are those that the stores of the next release will have.
 func TestFlowsGoOnAfterAnImport(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	for _, kinds := range [][2]string{{"sqlite", "postgres"}, {"postgres", "mongo"}, {"mongo", "sqlite"}} {
-		t.Run(kinds[0]+" to "+kinds[1], func(t *testing.T) {
-			clock := newClock(time.Now())
-			shop := &flowshop.Shop{T: t, Scope: countersign.DefaultScope()}
-			between := memory.New()
-			use(t, newPlace(t, kinds[0]), clock, func(db processes.Database) {
-				shop.DB = db
-				shop.Begin()
-				require.NoError(t, storeadmin.Import(t.Context(), between.Store, bytes.NewReader(exportOf(t, processes.EngineOf(db)))))
-			})
-			use(t, importInto(t, kinds[1], exportOf(t, between.Store)), clock, func(db processes.Database) {
-				checkRecords(t, db)
-				clock.add(flowshop.Pause)
-				shop.DB = db
-				shop.Finish()
-				checkRecords(t, db)
-			})
-		})
-	}
+	clock := newClock(time.Date(2026, 12, 22, 9, 0, 0, 0, time.UTC))
+	var export []byte
+	use(t, newPlace(t, "sqlite"), clock, func(db processes.Database) {
+		fill(t, db, clock)
+		export = exportOf(t, processes.EngineOf(db))
+	})
+	at := newPlace(t, "sqlite")
+	importInto(t, at, clock, export)
+	use(t, at, clock, func(db processes.Database) {
+		checkRecords(t, db)
+		finishFlows(t, db, clock)
+		checkRecords(t, db)
+	})
 }
 
 // MongoDB limits the size and the duration of a transaction. The second family was pruned before, as far as it has ended.
@@ -93,7 +71,7 @@ func TestLargeFamilyIsErased(t *testing.T) {
 	}
 	album := flow.Define[string, string]("album", flow.Options{})
 	scope := countersign.DefaultScope()
-	atPlaces(t, []string{"mongo"}, func(t *testing.T, at processes.Place) {
+	processes.AtPlace(t, "mongo", func(t *testing.T, at processes.Place) {
 		ctx := t.Context()
 		db, err := at.Open(ctx)
 		require.NoError(t, err)

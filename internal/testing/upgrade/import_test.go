@@ -74,9 +74,12 @@ func TestImportIsTheSameAsMigration(t *testing.T) {
 	t.Parallel()
 	for _, version := range releases(t) {
 		t.Run(version, func(t *testing.T) {
+			if sampledStores[version] == nil {
+				tier.Thorough(t)
+			}
 			clock := newClock(contentOf(t, version, "sqlite").Now)
-			kinds := kindsToTest() // the engine fills the columns, in the same way on every backend
-			if version == release.Newest.Short() || version == fencedOut.Short() {
+			var kinds []string // the engine fills the columns, in the same way on every backend
+			if version == release.Newest.Short() || tier.IsThorough() {
 				kinds = processes.Kinds
 			}
 			compareWithImports(t, restore(t, version, "sqlite"), fixture(t, version, exportFile), clock, kinds)
@@ -104,10 +107,14 @@ func compareWithImports(t *testing.T, at processes.Place, export []byte, clock *
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
 			into := newPlace(t, kind)
-			use(t, into, clock, func(db processes.Database) {
-				require.NoError(t, storeadmin.Import(t.Context(), processes.EngineOf(db), bytes.NewReader(export)))
-			})
+			importInto(t, into, clock, export)
 			use(t, into, clock, func(db processes.Database) { compare(t, db, processes.EngineOf(db)) })
 		})
 	}
+}
+
+func importInto(t *testing.T, at processes.Place, clock *manualClock, export []byte) {
+	use(t, at, clock, func(db processes.Database) {
+		require.NoError(t, storeadmin.Import(t.Context(), processes.EngineOf(db), bytes.NewReader(export)))
+	})
 }

@@ -54,9 +54,7 @@ func TestRollingUpgradeAndBack(t *testing.T) {
 		}
 		// The release migrates this store first, and so sets up the fence.
 		t.Run(name+" with a fence", func(t *testing.T) {
-			if name == sharded {
-				tier.Thorough(t)
-			}
+			tier.Thorough(t) // in CI, TestReleaseOpensTheStoresOfThisVersion lets both write through the fence
 			upgradeAndGoBack(t, restore(t, fencedOut.Short(), name))
 		})
 	}

@@ -114,7 +114,7 @@ func output(t *testing.T, cmd *exec.Cmd) string {
 }
 
 func TestCommandConverts(t *testing.T) {
-	tier.Slow(t)
+	tier.Thorough(t) // it builds the CLI
 	t.Parallel()
 	cli := filepath.Join(t.TempDir(), "countersign")
 	build := sync.OnceValues(exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s", "-o", cli, "../../../../cmd/countersign").CombinedOutput)
