@@ -6,10 +6,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/once"
-	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -45,23 +43,11 @@ func requireExhausted[T once.Tx](t *testing.T, db once.Database[T], ledger ack.O
 func TestLastDeliveryThatCannotCommitIsExhausted(t *testing.T) {
 	const violation = `CREATE TEMP TABLE parts (id int PRIMARY KEY, parent int REFERENCES parts (id) DEFERRABLE INITIALLY DEFERRED);
 		INSERT INTO parts VALUES (1, 2)`
-	t.Run("sqlite", func(t *testing.T) {
-		db := sqlitetest.New(t).Open()
-		requireExhausted(t, db, db, "rollback", func(_ context.Context, tx *sqlite.Tx) { _ = tx.SQL.Rollback() })
-		requireExhausted(t, db, db, "commit", func(_ context.Context, tx *sqlite.Tx) { _ = tx.SQL.Commit() })
-		requireExhausted(t, db, db, "constraint", func(ctx context.Context, tx *sqlite.Tx) {
-			_, err := tx.SQL.ExecContext(ctx, violation)
-			assert.NoError(t, err)
-		})
-	})
-	t.Run("postgres", func(t *testing.T) {
-		db := postgrestest.New(t, "").Open()
-		for _, statement := range []string{"ROLLBACK", "COMMIT", "SELECT 1/0"} {
-			requireExhausted(t, db, db, statement, func(ctx context.Context, tx *postgres.Tx) { _, _ = tx.PGX.Conn().Exec(ctx, statement) })
-		}
-		requireExhausted(t, db, db, "constraint", func(ctx context.Context, tx *postgres.Tx) {
-			_, err := tx.PGX.Exec(ctx, violation)
-			assert.NoError(t, err)
-		})
+	db := sqlitetest.New(t).Open()
+	requireExhausted(t, db, db, "rollback", func(_ context.Context, tx *sqlite.Tx) { _ = tx.SQL.Rollback() })
+	requireExhausted(t, db, db, "commit", func(_ context.Context, tx *sqlite.Tx) { _ = tx.SQL.Commit() })
+	requireExhausted(t, db, db, "constraint", func(ctx context.Context, tx *sqlite.Tx) {
+		_, err := tx.SQL.ExecContext(ctx, violation)
+		assert.NoError(t, err)
 	})
 }

@@ -79,16 +79,6 @@ func TestForeverEndsTheWarningsOfPruning(t *testing.T) {
 	}
 }
 
-func TestForeverIsShownOnEachBackend(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db store.Backend, _ clock) {
-		start(t, app.New(db, app.Options{Keep: app.Forever}))
-		require.Eventually(t, func() bool {
-			shown, _ := retentionOf(t, db)
-			return shown == "for_ever for_ever"
-		}, patience, 10*time.Millisecond)
-	})
-}
-
 func TestForeverLeavesAStoreEmptyForAnImport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		from, to := newStore(t), newStore(t)

@@ -10,19 +10,18 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/postgres"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
 func TestStoredWorkThatNobodyDoesIsReportedOnce(t *testing.T) {
+	tier.Slow(t)
 	invoice := occurrence.Define[string]("invoice", occurrence.JobOptions{})
 	tenant := countersign.Scope{EventStore: countersign.DefaultScope().EventStore, Namespace: "acme"}
 	record := func(job *occurrence.Job[string], scope countersign.Scope) func(context.Context, store.Backend) error {
@@ -149,70 +148,24 @@ func TestWebDoesNotMissAWorkerThatIsBehind(t *testing.T) {
 	})
 }
 
-func TestDefaultPoolIsNotReported(t *testing.T) {
-	var log journal
-	service := app.New(postgrestest.New(t, "").Open(), app.Options{Keep: app.Forever, Logger: log.logger()})
-	server, _ := newServer(nil)
-	service.Serve(server)
-	runBriefly(t, service)
-	assert.Empty(t, log.warnings())
-}
-
-func TestSmallPoolIsReported(t *testing.T) {
-	config := postgrestest.New(t, "").Open().Pool().Config()
-	for _, c := range []struct {
-		connections int32
-		concurrency int
-		hasAPI      bool
-		isSmall     bool
-	}{
-		{connections: 4, isSmall: true},
-		{connections: 4, concurrency: 3},
-		{connections: 4, concurrency: 3, hasAPI: true, isSmall: true},
-		{connections: 10, hasAPI: true},
-	} {
-		config.MaxConns = c.connections
-		pool, err := pgxpool.NewWithConfig(t.Context(), config.Copy())
-		require.NoError(t, err)
-		t.Cleanup(pool.Close)
-		db, err := postgres.New(t.Context(), pool, nil)
-		require.NoError(t, err)
-		t.Cleanup(func() { assert.NoError(t, db.Close()) })
-
-		var log journal
-		service := app.New(store.Wrap(db), app.Options{Keep: app.Forever, Logger: log.logger(), Worker: occurrence.WorkerOptions{Concurrency: c.concurrency}})
-		if c.hasAPI {
-			server, _ := newServer(nil)
-			service.Serve(server)
-		}
-		runBriefly(t, service)
-		if c.isSmall {
-			log.requireOne(t, "pool_max_conns", "connections=4")
-		} else {
-			assert.Empty(t, log.warnings(), c)
-		}
-	}
-}
-
 func TestSettleReportsJobsThatTheServiceWillNeverRun(t *testing.T) {
 	acme := countersign.Namespace{EventStore: "shop", Name: "acme"}.Scope()
-	onEachBackend(t, func(t *testing.T, db store.Backend, _ clock) {
-		log := new(journal)
-		service := app.New(db, app.Options{Scope: countersign.Scope{EventStore: "shop"}, Keep: app.Forever, Logger: log.logger()})
-		mail.Handle(service.Worker, ignoreMail)
-		settleAfter := func(job *occurrence.Job[string], o occurrence.RecordOptions) {
-			_, err := job.Record(t.Context(), db, "ann", &o)
-			require.NoError(t, err)
-			countersigntest.Settle(t, service)
-		}
-		settleAfter(mail, occurrence.RecordOptions{Scope: acme, Delay: time.Hour})
-		assert.Empty(t, log.warnings())
-		for range 2 {
-			settleAfter(mail, occurrence.RecordOptions{})
-			log.requireOne(t, "a queue that this service does not work on", "trigger=mail")
-		}
-		settleAfter(occurrence.Define[string]("letter", occurrence.JobOptions{}), occurrence.RecordOptions{Scope: acme})
-		require.Len(t, log.warnings(), 2)
-		assert.Contains(t, log.warnings()[1], "no handler for their kind")
-	})
+	db, _ := newStoreWithClock(t)
+	log := new(journal)
+	service := app.New(db, app.Options{Scope: countersign.Scope{EventStore: "shop"}, Keep: app.Forever, Logger: log.logger()})
+	mail.Handle(service.Worker, ignoreMail)
+	settleAfter := func(job *occurrence.Job[string], o occurrence.RecordOptions) {
+		_, err := job.Record(t.Context(), db, "ann", &o)
+		require.NoError(t, err)
+		countersigntest.Settle(t, service)
+	}
+	settleAfter(mail, occurrence.RecordOptions{Scope: acme, Delay: time.Hour})
+	assert.Empty(t, log.warnings())
+	for range 2 {
+		settleAfter(mail, occurrence.RecordOptions{})
+		log.requireOne(t, "a queue that this service does not work on", "trigger=mail")
+	}
+	settleAfter(occurrence.Define[string]("letter", occurrence.JobOptions{}), occurrence.RecordOptions{Scope: acme})
+	require.Len(t, log.warnings(), 2)
+	assert.Contains(t, log.warnings()[1], "no handler for their kind")
 }

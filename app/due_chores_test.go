@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/app"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
@@ -62,6 +63,7 @@ func scheduleMinutely(t *testing.T, db store.Backend, service *app.Service, hand
 
 // Each load keeps one call open for more than three minutes, and for less than four.
 func TestOutsideJobsLetSchedulesTick(t *testing.T) {
+	tier.Slow(t)
 	const busy = 200 * time.Second
 	backlog := func(count int, gap time.Duration) func(*testing.T, *memory.Store, *app.Service) {
 		return func(t *testing.T, db *memory.Store, service *app.Service) {

@@ -93,18 +93,17 @@ func TestRunDueWarnsOnceOfARateThatItCannotUse(t *testing.T) {
 
 // No kind has twenty jobs. The store's clock stands still.
 func TestJobsThatShareARateCountTogether(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db store.Backend, _ clock) {
-		var log transcript
-		service := app.New(db, app.Options{Logger: log.logger()})
-		limit := occurrence.NewLimit("provider", occurrence.LimitOptions{RateLimit: occurrence.RateLimit{Count: 2, Period: time.Minute}})
-		for _, name := range []string{"sms", "call"} {
-			kind := occurrence.Define[time.Duration](name, occurrence.JobOptions{Limits: []*occurrence.Limit{limit}})
-			kind.Handle(service.Worker, doChore)
-			require.NoError(t, recordMany(t.Context(), db, kind, 11))
-		}
-		require.NoError(t, service.RunDue(t.Context()))
-		assert.Equal(t, 1, log.count(rateAdvice))
-	})
+	db, _ := newStoreWithClock(t)
+	var log transcript
+	service := app.New(db, app.Options{Logger: log.logger()})
+	limit := occurrence.NewLimit("provider", occurrence.LimitOptions{RateLimit: occurrence.RateLimit{Count: 2, Period: time.Minute}})
+	for _, name := range []string{"sms", "call"} {
+		kind := occurrence.Define[time.Duration](name, occurrence.JobOptions{Limits: []*occurrence.Limit{limit}})
+		kind.Handle(service.Worker, doChore)
+		require.NoError(t, recordMany(t.Context(), db, kind, 11))
+	}
+	require.NoError(t, service.RunDue(t.Context()))
+	assert.Equal(t, 1, log.count(rateAdvice))
 }
 
 // sendEffect gives an owner one effect.

@@ -47,29 +47,28 @@ func (c expiring) Err() error {
 
 // The store's clock stands still, so the job must be behind the others although no time has passed.
 func TestJobThatOutlastsWorkerRunDueGoesBehindTheOthers(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db store.Backend, _ clock) {
-		service := app.New(db, app.Options{Logger: quiet})
-		var order []string
-		var call expiring
-		chore.Handle(service.Worker, func(ctx context.Context, length time.Duration, job occurrence.Claimed) error {
-			order = append(order, job.IdempotencyID)
-			if length > 0 {
-				close(call.expired)
-			}
-			return work(ctx, length)
-		})
-		recordChores(t, db, chore, "hangs", 1, time.Hour)
-		recordChores(t, db, chore, "healthy", 2, 0)
-		for range 2 {
-			call = expiring{context.WithoutCancel(t.Context()), make(chan struct{})}
-			_, err := service.Worker.RunDue(call)
-			require.ErrorIs(t, err, context.DeadlineExceeded)
+	db, _ := newStoreWithClock(t)
+	service := app.New(db, app.Options{Logger: quiet})
+	var order []string
+	var call expiring
+	chore.Handle(service.Worker, func(ctx context.Context, length time.Duration, job occurrence.Claimed) error {
+		order = append(order, job.IdempotencyID)
+		if length > 0 {
+			close(call.expired)
 		}
-		assert.Equal(t, []string{"hangs0", "healthy0", "healthy1", "hangs0"}, order)
-		job := readChore(t, db, "hangs0")
-		assert.Zero(t, job.Attempt)
-		assert.Empty(t, job.LastError)
+		return work(ctx, length)
 	})
+	recordChores(t, db, chore, "hangs", 1, time.Hour)
+	recordChores(t, db, chore, "healthy", 2, 0)
+	for range 2 {
+		call = expiring{context.WithoutCancel(t.Context()), make(chan struct{})}
+		_, err := service.Worker.RunDue(call)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+	}
+	assert.Equal(t, []string{"hangs0", "healthy0", "healthy1", "hangs0"}, order)
+	job := readChore(t, db, "hangs0")
+	assert.Zero(t, job.Attempt)
+	assert.Empty(t, job.LastError)
 }
 
 // A setbackLosingStore does not learn that a job yields, as a server doesn't.

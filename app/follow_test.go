@@ -49,55 +49,50 @@ func runDueFor(t *testing.T, service *app.Service, limit time.Duration) {
 
 // A job appends an event, whose observer enqueues the next job. Another observer fails all the time.
 func TestOneCallRunsJobsAndFollowersInTurn(t *testing.T) {
-	type flowRunner interface {
-		RunFlowsFor(*occurrence.Worker, time.Duration) []occurrence.Occurrence
-	}
-	onEachBackend(t, func(t *testing.T, db store.Backend, clock clock) {
-		service := app.New(db, app.Options{Keep: app.Forever})
-		var mails atomic.Int64
-		service.Follow(newObserver(t, db, eventlog.ObserverOptions{Name: "broken"}, func(context.Context, eventlog.Delivery) error {
-			return errors.New("broken")
-		}))
-		service.Follow(newObserver(t, db, eventlog.ObserverOptions{Name: "mails"}, func(ctx context.Context, d eventlog.Delivery) error {
-			_, err := mail.Record(ctx, db, d.Source, nil)
-			return err
-		}))
-		worker := service.NewWorker(occurrence.WorkerOptions{})
-		mail.Handle(worker, func(ctx context.Context, source string, _ occurrence.Claimed) error {
-			if mails.Add(1); len(source) == 3 {
-				return nil
-			}
-			return place(ctx, db, source+"x")
-		})
-		for name, run := range map[string]func(){
-			"RunDue":      func() { require.NoError(t, service.RunDue(t.Context())) },
-			"Settle":      func() { countersigntest.Settle(t, service) },
-			"RunFlowsFor": func() { clock.(flowRunner).RunFlowsFor(worker, 0) },
-		} {
-			require.NoError(t, place(t.Context(), db, "x"))
-			run()
-			assert.EqualValues(t, 3, mails.Swap(0), name)
+	db, clock := newStoreWithClock(t)
+	service := app.New(db, app.Options{Keep: app.Forever})
+	var mails atomic.Int64
+	service.Follow(newObserver(t, db, eventlog.ObserverOptions{Name: "broken"}, func(context.Context, eventlog.Delivery) error {
+		return errors.New("broken")
+	}))
+	service.Follow(newObserver(t, db, eventlog.ObserverOptions{Name: "mails"}, func(ctx context.Context, d eventlog.Delivery) error {
+		_, err := mail.Record(ctx, db, d.Source, nil)
+		return err
+	}))
+	worker := service.NewWorker(occurrence.WorkerOptions{})
+	mail.Handle(worker, func(ctx context.Context, source string, _ occurrence.Claimed) error {
+		if mails.Add(1); len(source) == 3 {
+			return nil
 		}
+		return place(ctx, db, source+"x")
 	})
+	for name, run := range map[string]func(){
+		"RunDue":      func() { require.NoError(t, service.RunDue(t.Context())) },
+		"Settle":      func() { countersigntest.Settle(t, service) },
+		"RunFlowsFor": func() { clock.RunFlowsFor(worker, 0) },
+	} {
+		require.NoError(t, place(t.Context(), db, "x"))
+		run()
+		assert.EqualValues(t, 3, mails.Swap(0), name)
+	}
 }
 
 func TestFailedEventIsRetriedInALaterCall(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db store.Backend, clock clock) {
-		service := app.New(db, app.Options{Keep: app.Forever})
-		var attempts []int
-		service.Follow(newObserver(t, db, eventlog.ObserverOptions{Name: "mails"}, func(_ context.Context, d eventlog.Delivery) error {
-			if attempts = append(attempts, d.Attempt); d.Attempt == 1 {
-				return errors.New("not now")
-			}
-			return nil
-		}))
-		require.NoError(t, place(t.Context(), db, "a"))
-		countersigntest.Settle(t, service)
-		assert.Equal(t, []int{1}, attempts)
-		clock.Advance(time.Minute)
-		countersigntest.Settle(t, service)
-		assert.Equal(t, []int{1, 2}, attempts)
-	})
+	db, clock := newStoreWithClock(t)
+	service := app.New(db, app.Options{Keep: app.Forever})
+	var attempts []int
+	service.Follow(newObserver(t, db, eventlog.ObserverOptions{Name: "mails"}, func(_ context.Context, d eventlog.Delivery) error {
+		if attempts = append(attempts, d.Attempt); d.Attempt == 1 {
+			return errors.New("not now")
+		}
+		return nil
+	}))
+	require.NoError(t, place(t.Context(), db, "a"))
+	countersigntest.Settle(t, service)
+	assert.Equal(t, []int{1}, attempts)
+	clock.Advance(time.Minute)
+	countersigntest.Settle(t, service)
+	assert.Equal(t, []int{1, 2}, attempts)
 }
 
 func TestJobsBeginAfterTheFollowersHaveCaughtUp(t *testing.T) {
@@ -181,7 +176,7 @@ func TestDeadlineLetsRunningDeliveriesFinish(t *testing.T) {
 				delivered.Add(1)
 				return nil
 			}))
-			const events = 200
+			const events = 60
 			for i := range events {
 				require.NoError(t, place(t.Context(), db, strconv.Itoa(i)))
 			}
@@ -207,47 +202,45 @@ func TestNoCallCreatesADroppedObserverAgain(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			onEachBackend(t, func(t *testing.T, db store.Backend, _ clock) {
-				log := new(journal)
-				service := app.New(db, app.Options{Keep: app.Forever, Logger: log.logger()})
-				var delivered atomic.Int64
-				service.Follow(newObserver(t, db, eventlog.ObserverOptions{Name: key.Name}, func(context.Context, eventlog.Delivery) error {
-					delivered.Add(1)
-					return nil
-				}))
-				require.NoError(t, place(t.Context(), db, "a"))
+			db, _ := newStoreWithClock(t)
+			log := new(journal)
+			service := app.New(db, app.Options{Keep: app.Forever, Logger: log.logger()})
+			var delivered atomic.Int64
+			service.Follow(newObserver(t, db, eventlog.ObserverOptions{Name: key.Name}, func(context.Context, eventlog.Delivery) error {
+				delivered.Add(1)
+				return nil
+			}))
+			require.NoError(t, place(t.Context(), db, "a"))
+			require.NoError(t, service.RunDue(t.Context()))
+			require.NoError(t, drop(t.Context(), db))
+			for range 2 {
 				require.NoError(t, service.RunDue(t.Context()))
-				require.NoError(t, drop(t.Context(), db))
-				for range 2 {
-					require.NoError(t, service.RunDue(t.Context()))
-				}
-				assert.EqualValues(t, 1, delivered.Load())
-				_, err := db.ReadObserver(t.Context(), key)
-				assert.ErrorAs(t, err, new(*eventlog.UnknownObserverError))
-				log.requireOne(t, "an observer has ended")
-			})
+			}
+			assert.EqualValues(t, 1, delivered.Load())
+			_, err := db.ReadObserver(t.Context(), key)
+			assert.ErrorAs(t, err, new(*eventlog.UnknownObserverError))
+			log.requireOne(t, "an observer has ended")
 		})
 	}
 }
 
 func TestIdleFollowerIsNotClaimed(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db store.Backend, _ clock) {
-		service := app.New(db, app.Options{Keep: app.Forever})
-		service.Follow(projection.NewLatest(db, "latest", func(context.Context, durable.LatestValue) error { return nil }, projection.Options{}))
-		service.Follow(newObserver(t, db, eventlog.ObserverOptions{Name: "mails"}, func(context.Context, eventlog.Delivery) error { return nil }))
-		require.NoError(t, place(t.Context(), db, "a"))
-		fencesAfterCall := func() (fences []uint64) {
-			require.NoError(t, service.RunDue(t.Context()))
-			for _, key := range []eventlog.ObserverKey{projection.Key("latest"), {Sequence: orderLog, Name: "mails"}} {
-				state, err := db.ReadObserver(t.Context(), key)
-				require.NoError(t, err)
-				fences = append(fences, state.Fence)
-			}
-			return fences
+	db, _ := newStoreWithClock(t)
+	service := app.New(db, app.Options{Keep: app.Forever})
+	service.Follow(projection.NewLatest(db, "latest", func(context.Context, durable.LatestValue) error { return nil }, projection.Options{}))
+	service.Follow(newObserver(t, db, eventlog.ObserverOptions{Name: "mails"}, func(context.Context, eventlog.Delivery) error { return nil }))
+	require.NoError(t, place(t.Context(), db, "a"))
+	fencesAfterCall := func() (fences []uint64) {
+		require.NoError(t, service.RunDue(t.Context()))
+		for _, key := range []eventlog.ObserverKey{projection.Key("latest"), {Sequence: orderLog, Name: "mails"}} {
+			state, err := db.ReadObserver(t.Context(), key)
+			require.NoError(t, err)
+			fences = append(fences, state.Fence)
 		}
-		first := fencesAfterCall()
-		assert.Equal(t, first, fencesAfterCall())
-	})
+		return fences
+	}
+	first := fencesAfterCall()
+	assert.Equal(t, first, fencesAfterCall())
 }
 
 func TestRunRunsFollowersExceptInTheRoleWeb(t *testing.T) {

@@ -13,9 +13,6 @@ import (
 
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/countersigntest/mongotest"
-	"github.com/countersign/countersign/countersigntest/postgrestest"
-	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -30,20 +27,10 @@ func ignoreMail(context.Context, string, occurrence.Claimed) error { return nil 
 
 var nowhere = relay.PublisherFunc(func(context.Context, relay.Publication) error { return nil })
 
-// onEachBackend runs a test with a store and the clock of that store.
-func onEachBackend(t *testing.T, test func(t *testing.T, db store.Backend, clock clock)) {
-	t.Run("memory", func(t *testing.T) { runOn(t, countersigntest.Memory(t), test) })
-	t.Run("sqlite", func(t *testing.T) { runOn(t, sqlitetest.New(t), test) })
-	t.Run("postgres", func(t *testing.T) { runOn(t, postgrestest.New(t, ""), test) })
-	t.Run("mongo", func(t *testing.T) { runOn(t, mongotest.New(t, ""), test) })
-}
-
-func runOn[S interface {
-	countersigntest.Store
-	store.Backend
-}](t *testing.T, database *countersigntest.Database[S], test func(*testing.T, store.Backend, clock)) {
-	t.Parallel()
-	test(t, database.Open(), database)
+// newStoreWithClock returns a store whose time only moves with the clock.
+func newStoreWithClock(t *testing.T) (db store.Backend, clock *countersigntest.Database[*memory.Store]) {
+	clock = countersigntest.Memory(t)
+	return clock.Open(), clock
 }
 
 func newStore(t *testing.T) *memory.Store {

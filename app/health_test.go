@@ -141,7 +141,7 @@ func TestOrderedJobRaisesTheAlarmWhenItWouldBeQuarantined(t *testing.T) {
 		db := newStore(t)
 		service := app.New(db, app.Options{Logger: new(journal).logger()})
 		var attempts atomic.Int64
-		kind := occurrence.Define[string]("sync", occurrence.JobOptions{Backoff: func(int) time.Duration { return time.Hour }})
+		kind := occurrence.Define[string]("sync", occurrence.JobOptions{Backoff: func(int) time.Duration { return 2 * time.Minute }})
 		kind.Handle(service.Worker, func(context.Context, string, occurrence.Claimed) error {
 			if attempts.Add(1) > 12 {
 				return nil
@@ -152,11 +152,11 @@ func TestOrderedJobRaisesTheAlarmWhenItWouldBeQuarantined(t *testing.T) {
 		require.NoError(t, err)
 		start(t, service)
 		alerts := service.Alerts(observe.Limits{Age: -1})
-		time.Sleep(30 * time.Minute)
+		time.Sleep(time.Minute)
 		for failures := 1; failures <= 13; failures++ {
 			require.EqualValues(t, failures, attempts.Load())
 			assert.Equal(t, failures < 10 || failures == 13, statusOf(t, alerts) == http.StatusOK, "after attempt %d", failures)
-			time.Sleep(time.Hour)
+			time.Sleep(2 * time.Minute)
 		}
 	})
 }

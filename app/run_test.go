@@ -27,105 +27,101 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-type clock interface{ Advance(by time.Duration) }
-
 // patience is a stop timeout that a crowded machine does not reach.
 const patience = 10 * time.Minute
 
 func TestOneCallRunsAllParts(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db store.Backend, clock clock) {
-		ctx := t.Context()
-		seen := make(chan string, 10)
-		service := app.New(db, app.Options{
-			Keep: time.Hour, StopTimeout: patience, Logger: new(journal).logger(),
-			Publisher: relay.PublisherFunc(func(_ context.Context, p relay.Publication) error {
-				seen <- p.Effect.Kind
-				return nil
-			}),
-		})
-		mail.Handle(service.Worker, func(_ context.Context, text string, _ occurrence.Claimed) error {
-			seen <- text
+	db, clock := newStoreWithClock(t)
+	ctx := t.Context()
+	seen := make(chan string, 10)
+	service := app.New(db, app.Options{
+		Keep: time.Hour, StopTimeout: patience, Logger: new(journal).logger(),
+		Publisher: relay.PublisherFunc(func(_ context.Context, p relay.Publication) error {
+			seen <- p.Effect.Kind
 			return nil
-		})
-		greet := flow.Define[string, string]("greet", flow.Options{})
-		greet.Handle(service.Worker, func(_ *flow.Run, name string) (string, error) { return "hello, " + name, nil })
-		service.Add(func(ctx context.Context) error {
-			seen <- "consumer"
-			<-ctx.Done()
-			return ctx.Err()
-		})
-		server, url := newServer(service.Health())
-		service.Serve(server)
-
-		require.NoError(t, mail.Schedule(ctx, db, "0 0 * * *", "tick"))
-		clock.Advance(24 * time.Hour)
-		_, err := mail.Record(ctx, db, "job", nil)
-		require.NoError(t, err)
-		_, err = greet.Start(ctx, db, "Ann", &occurrence.RecordOptions{ID: "ann"})
-		require.NoError(t, err)
-		require.NoError(t, relay.Send(ctx, db, relay.Message{Kind: "message"}))
-
-		stop := start(t, service)
-		assert.ElementsMatch(t, []string{"tick", "job", "message", "consumer"}, []string{<-seen, <-seen, <-seen, <-seen})
-		greeting, err := greet.Ref("ann").Wait(ctx, db)
-		require.NoError(t, err)
-		assert.Equal(t, "hello, Ann", greeting)
-		for get(ctx, url()) != http.StatusOK { // a ping can time out on a crowded machine
-			require.NoError(t, ctx.Err())
-			runtime.Gosched()
-		}
-		require.NoError(t, stop())
-		assert.Zero(t, get(ctx, url()))
+		}),
 	})
+	mail.Handle(service.Worker, func(_ context.Context, text string, _ occurrence.Claimed) error {
+		seen <- text
+		return nil
+	})
+	greet := flow.Define[string, string]("greet", flow.Options{})
+	greet.Handle(service.Worker, func(_ *flow.Run, name string) (string, error) { return "hello, " + name, nil })
+	service.Add(func(ctx context.Context) error {
+		seen <- "consumer"
+		<-ctx.Done()
+		return ctx.Err()
+	})
+	server, url := newServer(service.Health())
+	service.Serve(server)
+
+	require.NoError(t, mail.Schedule(ctx, db, "0 0 * * *", "tick"))
+	clock.Advance(24 * time.Hour)
+	_, err := mail.Record(ctx, db, "job", nil)
+	require.NoError(t, err)
+	_, err = greet.Start(ctx, db, "Ann", &occurrence.RecordOptions{ID: "ann"})
+	require.NoError(t, err)
+	require.NoError(t, relay.Send(ctx, db, relay.Message{Kind: "message"}))
+
+	stop := start(t, service)
+	assert.ElementsMatch(t, []string{"tick", "job", "message", "consumer"}, []string{<-seen, <-seen, <-seen, <-seen})
+	greeting, err := greet.Ref("ann").Wait(ctx, db)
+	require.NoError(t, err)
+	assert.Equal(t, "hello, Ann", greeting)
+	for get(ctx, url()) != http.StatusOK { // a ping can time out on a crowded machine
+		require.NoError(t, ctx.Err())
+		runtime.Gosched()
+	}
+	require.NoError(t, stop())
+	assert.Zero(t, get(ctx, url()))
 }
 
 // A request that is under way at the stop still gets its job handled, and the job's message is still published.
 func TestEachStageOfAStopHasTheLaterOnes(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db store.Backend, _ clock) {
-		var published atomic.Int64
-		var adminURL func() string
-		service := app.New(db, app.Options{
-			Keep: app.Forever, StopTimeout: patience, Logger: new(journal).logger(),
-			Publisher: relay.PublisherFunc(func(ctx context.Context, _ relay.Publication) error {
-				assert.Equal(t, http.StatusServiceUnavailable, get(ctx, adminURL()), "the admin server answers, and tells of the stop")
-				published.Add(1)
-				return nil
-			}),
-		})
-		stopping := make(chan struct{})
-		service.Add(func(ctx context.Context) error {
-			<-ctx.Done()
-			close(stopping)
+	db, _ := newStoreWithClock(t)
+	var published atomic.Int64
+	var adminURL func() string
+	service := app.New(db, app.Options{
+		Keep: app.Forever, StopTimeout: patience, Logger: new(journal).logger(),
+		Publisher: relay.PublisherFunc(func(ctx context.Context, _ relay.Publication) error {
+			assert.Equal(t, http.StatusServiceUnavailable, get(ctx, adminURL()), "the admin server answers, and tells of the stop")
+			published.Add(1)
 			return nil
-		})
-		jobBegan := make(chan struct{})
-		answered := make(chan struct{})
-		mail.Handle(service.Worker, func(ctx context.Context, _ string, _ occurrence.Claimed) error {
-			close(jobBegan)
-			<-answered
-			return relay.Send(ctx, db, relay.Message{Kind: "sent", Key: "k"}, relay.Message{Kind: "archived", Key: "k"})
-		})
-		requestBegan := make(chan struct{})
-		api, url := newServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-			close(requestBegan)
-			<-stopping
-			_, err := mail.Record(r.Context(), db, "", nil)
-			assert.NoError(t, err)
-			<-jobBegan
-		}))
-		service.Serve(api)
-		admin, adminURL := newServer(service.Health())
-		service.ServeAdmin(admin)
-
-		stop := start(t, service)
-		go func() {
-			defer close(answered)
-			assert.Equal(t, http.StatusOK, get(t.Context(), url()))
-		}()
-		<-requestBegan
-		require.NoError(t, stop())
-		assert.EqualValues(t, 2, published.Load())
+		}),
 	})
+	stopping := make(chan struct{})
+	service.Add(func(ctx context.Context) error {
+		<-ctx.Done()
+		close(stopping)
+		return nil
+	})
+	jobBegan := make(chan struct{})
+	answered := make(chan struct{})
+	mail.Handle(service.Worker, func(ctx context.Context, _ string, _ occurrence.Claimed) error {
+		close(jobBegan)
+		<-answered
+		return relay.Send(ctx, db, relay.Message{Kind: "sent", Key: "k"}, relay.Message{Kind: "archived", Key: "k"})
+	})
+	requestBegan := make(chan struct{})
+	api, url := newServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		close(requestBegan)
+		<-stopping
+		_, err := mail.Record(r.Context(), db, "", nil)
+		assert.NoError(t, err)
+		<-jobBegan
+	}))
+	service.Serve(api)
+	admin, adminURL := newServer(service.Health())
+	service.ServeAdmin(admin)
+
+	stop := start(t, service)
+	go func() {
+		defer close(answered)
+		assert.Equal(t, http.StatusOK, get(t.Context(), url()))
+	}()
+	<-requestBegan
+	require.NoError(t, stop())
+	assert.EqualValues(t, 2, published.Load())
 }
 
 func TestStopWaitsForNoOutboxThatCannotEmpty(t *testing.T) {
@@ -274,7 +270,7 @@ func TestRolesDivideTheParts(t *testing.T) {
 					return nil
 				}
 				publisher := relay.PublisherFunc(func(ctx context.Context, _ relay.Publication) error { return count(ctx) })
-				service := app.New(db, app.Options{Role: role, Publisher: publisher, Keep: time.Hour, Logger: new(journal).logger()})
+				service := app.New(db, app.Options{Role: role, Publisher: publisher, Keep: 10 * time.Minute, Logger: new(journal).logger()})
 				service.Add(count)
 				mail.Handle(service.Worker, func(ctx context.Context, _ string, _ occurrence.Claimed) error { return count(ctx) })
 				_, err := mail.Record(ctx, db, "", nil)
@@ -283,7 +279,7 @@ func TestRolesDivideTheParts(t *testing.T) {
 				storeAnswer(t, db)
 
 				stop := start(t, service)
-				time.Sleep(2 * time.Hour)
+				time.Sleep(20 * time.Minute)
 				require.NoError(t, stop())
 				assert.Equal(t, map[bool]int64{true: 3, false: 0}[doesWork], calls.Load())
 				assert.Equal(t, doesWork, !hasAnswer(t, db))

@@ -106,9 +106,9 @@ func TestTickLosesItsIDWithItsJobUnlessJobIDsIsSet(t *testing.T) {
 		options app.Options
 		left    int
 	}{
-		"Keep":           {app.Options{Keep: time.Hour}, 0},
-		"JobIDs":         {app.Options{Keep: time.Hour, Retention: retention.Policy{JobIDs: 48 * time.Hour}}, 1},
-		"JobIDs Forever": {app.Options{Keep: time.Hour, Retention: retention.Policy{JobIDs: app.Forever}}, 1},
+		"Keep":           {app.Options{Keep: 10 * time.Minute}, 0},
+		"JobIDs":         {app.Options{Keep: 10 * time.Minute, Retention: retention.Policy{JobIDs: 48 * time.Hour}}, 1},
+		"JobIDs Forever": {app.Options{Keep: 10 * time.Minute, Retention: retention.Policy{JobIDs: app.Forever}}, 1},
 		"both Forever":   {app.Options{Keep: app.Forever, Retention: retention.Policy{JobIDs: app.Forever}}, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -117,9 +117,9 @@ func TestTickLosesItsIDWithItsJobUnlessJobIDsIsSet(t *testing.T) {
 				service := app.New(db, c.options)
 				ticks := 0
 				mail.Handle(service.Worker, func(context.Context, string, occurrence.Claimed) error { ticks++; return nil })
-				require.NoError(t, mail.Schedule(t.Context(), db, "0 1 * * *", "")) // the bubble begins at midnight
+				require.NoError(t, mail.Schedule(t.Context(), db, "1 0 * * *", "")) // the bubble begins at midnight
 				stop := start(t, service)
-				time.Sleep(4 * time.Hour)
+				time.Sleep(30 * time.Minute)
 				require.NoError(t, stop())
 				assert.Equal(t, 1, ticks)
 				page, err := db.ListOccurrences(t.Context(), occurrence.ListOccurrences{})

@@ -4,14 +4,11 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"maps"
 	"net/http"
-	"slices"
 	"testing"
 	"testing/synctest"
 
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/countersigntest/mongotest"
 	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/idempotency"
@@ -22,8 +19,6 @@ import (
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/bson"
-	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
 // A registry is a backend with a table of unique names.
@@ -34,23 +29,6 @@ type registry struct {
 }
 
 var registries = map[string]func(t *testing.T) registry{
-	"memory": func(t *testing.T) registry { // it has no tables of the user's, so the names are answers
-		db := countersigntest.Memory(t).Open()
-		tried := map[string]bool{"nobody": true}
-		return registry{routers.Any(db), func(ctx context.Context, name string) error {
-			tried[name] = true
-			tx := idempotency.Tx[*memory.Tx](ctx)
-			key := once.Key{Handler: "names", ID: name}
-			if found, err := tx.LockMessage(ctx, key); found != nil || err != nil {
-				return errors.New("taken")
-			}
-			return tx.RecordAnswer(ctx, once.Record{Key: key, Answer: []byte("1")})
-		}, func() int {
-			found, err := db.FindAnswers(t.Context(), slices.Collect(maps.Keys(tried)))
-			require.NoError(t, err)
-			return len(found)
-		}}
-	},
 	"sqlite": func(t *testing.T) registry {
 		db := sqlitetest.New(t).Open()
 		_, err := db.DB().ExecContext(t.Context(), "CREATE TABLE names (name text PRIMARY KEY)")
@@ -73,19 +51,6 @@ var registries = map[string]func(t *testing.T) registry{
 		}, func() (n int) {
 			require.NoError(t, db.Pool().QueryRow(t.Context(), "SELECT count(*) FROM names").Scan(&n))
 			return n
-		}}
-	},
-	"mongo": func(t *testing.T) registry {
-		db := mongotest.New(t, "").Open()
-		require.NoError(t, db.Database().CreateCollection(t.Context(), "names"))
-		names := db.Database().Collection("names")
-		return registry{routers.Any(db), func(ctx context.Context, name string) error {
-			_, err := names.InsertOne(ctx, bson.M{"_id": name})
-			return err
-		}, func() int {
-			n, err := names.CountDocuments(t.Context(), bson.M{})
-			require.NoError(t, err)
-			return int(n)
 		}}
 	},
 }
@@ -142,30 +107,23 @@ func TestRollbackOfPGX(t *testing.T) {
 	})
 }
 
-// The other handles really end the transaction.
-func TestRollbackOfOtherHandlesKeepsNoRows(t *testing.T) {
-	for name, rollback := range map[string]func(context.Context) error{
-		"sqlite": func(ctx context.Context) error { return idempotency.Tx[*sqlite.Tx](ctx).SQL.Rollback() },
-		"mongo":  func(ctx context.Context) error { return mongo.SessionFromContext(ctx).AbortTransaction(ctx) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			names := registries[name](t)
-			for _, o := range []idempotency.Options{quiet, routers.Committing} {
-				for _, status := range []int{http.StatusCreated, http.StatusPaymentRequired} {
-					h := behind(names.db, func(w http.ResponseWriter, r *http.Request) {
-						assert.NoError(t, names.add(r.Context(), "ann"))
-						assert.NoError(t, rollback(r.Context()))
-						w.WriteHeader(status)
-					}, o)
-					for range 2 {
-						w := routers.Post(h, "/orders/1")
-						assert.GreaterOrEqual(t, w.Code, http.StatusBadRequest)
-						assert.Empty(t, w.Header().Get(replayed))
-					}
-					assert.Zero(t, names.count())
-				}
+// Unlike pgx's handle, that of SQLite really ends the transaction.
+func TestRollbackOfSQLiteKeepsNoRows(t *testing.T) {
+	names := registries["sqlite"](t)
+	for _, o := range []idempotency.Options{quiet, routers.Committing} {
+		for _, status := range []int{http.StatusCreated, http.StatusPaymentRequired} {
+			h := behind(names.db, func(w http.ResponseWriter, r *http.Request) {
+				assert.NoError(t, names.add(r.Context(), "ann"))
+				assert.NoError(t, idempotency.Tx[*sqlite.Tx](r.Context()).SQL.Rollback())
+				w.WriteHeader(status)
+			}, o)
+			for range 2 {
+				w := routers.Post(h, "/orders/1")
+				assert.GreaterOrEqual(t, w.Code, http.StatusBadRequest)
+				assert.Empty(t, w.Header().Get(replayed))
 			}
-		})
+			assert.Zero(t, names.count())
+		}
 	}
 }
 

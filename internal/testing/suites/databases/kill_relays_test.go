@@ -1,6 +1,6 @@
 //go:build unix
 
-package relay_test
+package databases_test
 
 import (
 	"context"
@@ -54,6 +54,10 @@ func TestRelayingProcess(t *testing.T) {
 	}
 }
 
+func payload(text string) durable.Payload {
+	return durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(text)}
+}
+
 // fillOutbox commits four effects at a time for each owner. The owners commit concurrently, so that
 // they share transactions.
 func fillOutbox(t *testing.T, db durable.Store, owners, commits int) {
@@ -88,13 +92,11 @@ func fillOutbox(t *testing.T, db durable.Store, owners, commits int) {
 // Relays are killed at random. Each effect is published, and gets one receipt. Whoever recognises repetitions by their
 // id sees each one once, and those of an owner in order.
 func TestKilledRelaysLoseNothing(t *testing.T) {
-	tier.Slow(t)
 	t.Setenv(folderVariable, t.TempDir())
-	processes.OnEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
-		t.Parallel() // much of the time, it waits for the leases of killed processes
+	onSample(t, "sqlite", func(t *testing.T, db processes.Database, at processes.Place) {
 		owners, commits, k := 500, 10, processes.Kills{Processes: 2, Steps: 600, Most: 1000}
 		if !tier.IsThorough() {
-			owners = 150
+			owners, commits, k.Steps = 60, 5, 150
 		}
 		if at.Kind == "mongo" { // what a transaction has locked stays locked for a while after its process was killed
 			owners, commits, k = 40, 5, processes.Kills{Processes: 2, Steps: 100, Most: 3}

@@ -1,4 +1,4 @@
-package once_test
+package databases_test
 
 import (
 	"bufio"
@@ -143,15 +143,15 @@ var backends = map[string]func(ctx context.Context, location string, busyTimeout
 
 const (
 	deliveries = 4 // of each
-	processes  = 4
-	workers    = 8 // of each process
+	consumers  = 4
+	workers    = 8 // of each consumer
 	seed       = 1 // of the order of deliveries, and of the kills
 )
 
-// countMessages returns the usual count, or twice as many under make thorough.
+// countMessages returns the usual count, or eight times as many under make thorough.
 func countMessages(usual int) int {
 	if tier.IsThorough() {
-		return 2 * usual
+		return 8 * usual
 	}
 	return usual
 }
@@ -160,22 +160,21 @@ func countMessages(usual int) int {
 // Each message leaves one row, and everybody who was answered got the answer that is in
 // that row.
 func TestKilledProcessesHandleEachMessageOnce(t *testing.T) {
-	tier.Slow(t)
 	t.Parallel()
 	name := fmt.Sprintf("once_%x", rand.Uint64())
 	t.Run("sqlite", func(t *testing.T) {
 		t.Parallel()
-		killProcesses(t, "sqlite", filepath.Join(t.TempDir(), "shop.db"), countMessages(1000))
+		killProcesses(t, "sqlite", filepath.Join(t.TempDir(), "shop.db"), countMessages(250))
 	})
 	t.Run("postgres", func(t *testing.T) {
 		t.Parallel()
 		serverenv.Postgres.Address(t)
-		killProcesses(t, "postgres", name, countMessages(1000))
+		killProcesses(t, "postgres", name, countMessages(250))
 	})
 	t.Run("mongo", func(t *testing.T) {
 		t.Parallel()
 		serverenv.Mongo.Address(t)
-		killProcesses(t, "mongo", name, countMessages(500))
+		killProcesses(t, "mongo", name, countMessages(125))
 	})
 }
 
@@ -190,7 +189,7 @@ func killProcesses(t *testing.T, backend, location string, messages int) {
 		createSales(t, location)
 	}
 	queue := make(chan string, messages*deliveries) // of the broker
-	order := rand.New(rand.NewPCG(seed, processes))
+	order := rand.New(rand.NewPCG(seed, consumers))
 	for range deliveries {
 		for _, n := range order.Perm(messages) {
 			queue <- strconv.Itoa(n)
@@ -210,7 +209,7 @@ func killProcesses(t *testing.T, backend, location string, messages int) {
 		}
 	}
 	var wg sync.WaitGroup
-	for process := range uint64(processes) {
+	for process := range uint64(consumers) {
 		random := rand.New(rand.NewPCG(seed, process))
 		wg.Go(func() {
 			for !t.Failed() {
@@ -238,7 +237,7 @@ func killProcesses(t *testing.T, backend, location string, messages int) {
 		told[n].Range(func(answer, _ any) bool { all = append(all, answer.(string)); return true })
 		require.Equal(t, answers, all, "message %s: its rows, and what was answered", message)
 	}
-	assert.Greater(t, kills.Load(), int64(processes))
+	assert.Greater(t, kills.Load(), int64(consumers))
 	t.Logf("seed %d: %d deliveries, %d processes killed", seed, messages*deliveries, kills.Load())
 }
 

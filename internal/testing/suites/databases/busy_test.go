@@ -1,4 +1,4 @@
-package once_test
+package databases_test
 
 import (
 	"context"
@@ -6,30 +6,22 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/acceptance"
-	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-func closeAtEnd(t *testing.T, db interface{ Close() error }) {
-	t.Cleanup(func() { assert.NoError(t, db.Close()) })
-}
-
 // startBeside opens another store on the tables of first.
 func startBeside(t *testing.T, first *postgres.Store) *postgres.Store {
-	schema := first.Pool().Config().ConnConfig.RuntimeParams["search_path"]
-	db, err := postgres.New(t.Context(), first.Pool(), &postgres.Options{Schema: schema, BusyTimeout: patience, PollOnly: true})
+	db, err := postgres.New(t.Context(), first.Pool(), &postgres.Options{BusyTimeout: patience, PollOnly: true})
 	require.NoError(t, err)
 	closeAtEnd(t, db)
 	return db
 }
 
 func TestFreshAndBusyProcessesAgree(t *testing.T) {
-	tier.Slow(t)
 	t.Parallel()
 	const threeRows = "SELECT generate_series(1, $1::int)"
 	t.Run("memory", func(t *testing.T) {

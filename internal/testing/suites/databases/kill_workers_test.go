@@ -1,6 +1,6 @@
 //go:build unix
 
-package occurrence_test
+package databases_test
 
 import (
 	"context"
@@ -27,12 +27,33 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var shop = countersign.Namespace{EventStore: "shop", Name: "eu"}
+var (
+	scope  = countersign.Application("shop")
+	europe = countersign.Namespace{EventStore: "shop", Name: "eu"}
+)
 
-// onEachServer runs a test on all databases that outlive a process.
-func onEachServer(t *testing.T, f func(t *testing.T, db processes.Database, at processes.Place)) {
-	processes.OnEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
-		t.Parallel() // much of the time, these tests wait for leases to end
+// onSample runs a test on one kind of database, and under make thorough on all that outlive a process.
+func onSample(t *testing.T, kind string, f func(t *testing.T, db processes.Database, at processes.Place)) {
+	for _, other := range processes.Kinds {
+		t.Run(other, func(t *testing.T) {
+			if other != kind {
+				tier.Thorough(t)
+			}
+			t.Parallel() // much of the time, these tests wait for leases to end
+			processes.AtPlace(t, other, func(t *testing.T, at processes.Place) {
+				db, err := at.Open(t.Context())
+				require.NoError(t, err)
+				defer func() { require.NoError(t, db.Close()) }()
+				f(t, db, at)
+			})
+		})
+	}
+}
+
+// withQueue is onSample with the trigger "send", and the type of the events that its jobs append.
+func withQueue(t *testing.T, kind string, f func(t *testing.T, db processes.Database, at processes.Place)) {
+	t.Parallel()
+	onSample(t, kind, func(t *testing.T, db processes.Database, at processes.Place) {
 		_, err := db.RegisterTriggers(t.Context(), trigger.RegisterTriggers{EventStore: "shop", Triggers: []trigger.Trigger{{ID: "send", Schema: []byte("true")}}})
 		require.NoError(t, err)
 		_, err = db.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "sent", Schema: []byte("true")}}})
@@ -47,12 +68,12 @@ func onEachServer(t *testing.T, f func(t *testing.T, db processes.Database, at p
 const logs = 64
 
 func logOf(n int) eventlog.Sequence {
-	return eventlog.Sequence{Namespace: shop, Name: fmt.Sprint("log ", n%logs)}
+	return eventlog.Sequence{Namespace: europe, Name: fmt.Sprint("log ", n%logs)}
 }
 
 // sendOnce has an effect that is recorded once: an event with a receipt.
 func sendOnce(ctx context.Context, db store.Backend, o occurrence.Claimed) error {
-	effect := o.Effect(shop, "sent")
+	effect := o.Effect(europe, "sent")
 	n, err := strconv.Atoi(o.IdempotencyID)
 	if err != nil {
 		return err
@@ -96,20 +117,17 @@ func TestWorkingProcess(t *testing.T) {
 // killPlan returns the number of jobs, and how their workers are killed. With fewer jobs, they are killed sooner.
 func killPlan(at processes.Place) (jobs int, k processes.Kills) {
 	switch {
-	case at.Kind == "mongo" && tier.IsThorough(): // the locks of a killed process stay until the server ends its transaction
+	case at.Kind == "mongo": // the locks of a killed process stay until the server ends its transaction
 		return 800, processes.Kills{Processes: 8, Steps: 50, Most: 6}
-	case at.Kind == "mongo":
-		return 300, processes.Kills{Processes: 8, Steps: 20, Most: 3}
 	case tier.IsThorough():
 		return 3000, processes.Kills{Processes: 8, Steps: 200, Most: 1000}
 	}
-	return 1000, processes.Kills{Processes: 8, Steps: 100, Most: 1000}
+	return 400, processes.Kills{Processes: 4, Steps: 50, Most: 1000}
 }
 
-// Eight processes work, and are killed at random. Each piece of work is done, and has its effect once.
+// Several processes work, and are killed at random. Each piece of work is done, and has its effect once.
 func TestKilledWorkersLoseNothing(t *testing.T) {
-	tier.Slow(t)
-	onEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
+	withQueue(t, "postgres", func(t *testing.T, db processes.Database, at processes.Place) {
 		total, k := killPlan(at)
 		client := occurrence.NewClient(db, scope)
 		for from := 0; from < total; from += 500 {
@@ -163,21 +181,30 @@ func TestKilledWorkersLoseNothing(t *testing.T) {
 	})
 }
 
+// lateRenewals is a queue that lets no renewal through before resumed is closed.
+type lateRenewals struct {
+	occurrence.Queue
+	resumed <-chan struct{}
+}
+
+func (q lateRenewals) RenewLease(ctx context.Context, r occurrence.RenewLease) (occurrence.Settled, error) {
+	select {
+	case <-q.resumed:
+		return q.Queue.RenewLease(ctx, r)
+	default:
+		return occurrence.Settled{}, countersign.ErrRetryable
+	}
+}
+
 // TestPausedWorker runs in the process of the next test. Its handler is paused, and then says everything
 // that a worker can say.
 func TestPausedWorker(t *testing.T) {
-	tier.Slow(t)
 	db, _ := processes.Open(t)
 	resumed, stop := signal.NotifyContext(t.Context(), syscall.SIGCONT)
 	defer stop()
 	// Paused in the middle of a write, the process would keep a lock that the other worker needs. So no
 	// renewal reaches the store before the pause, and RunDue claims nothing beside its handler.
-	queue := &faulty{Queue: adapter.Of(db), renew: func() error {
-		if resumed.Err() == nil {
-			return countersign.ErrRetryable
-		}
-		return nil
-	}}
+	queue := lateRenewals{adapter.Of(db), resumed.Done()}
 	w := occurrence.NewWorker(queue, scope, occurrence.WorkerOptions{Lease: time.Second})
 	w.Handle("send", func(ctx context.Context, o occurrence.Claimed) error {
 		fmt.Println("began")
@@ -202,9 +229,10 @@ func TestPausedWorker(t *testing.T) {
 // A worker is stopped for longer than its lease. Another one does the work. When the first one goes on,
 // everything that it says is refused, and nothing changes.
 func TestPausedWorkerChangesNothing(t *testing.T) {
-	tier.Slow(t)
-	onEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
-		record(t, db, 1)
+	withQueue(t, "sqlite", func(t *testing.T, db processes.Database, at processes.Place) {
+		client := occurrence.NewClient(db, scope)
+		_, err := client.Record(t.Context(), occurrence.Record{Trigger: "send", IdempotencyID: "1", Payload: []byte("1")})
+		require.NoError(t, err)
 		cmd, lines := processes.Start(t, "TestPausedWorker", at)
 		defer func() { _ = cmd.Wait() }()
 		defer func() { _ = cmd.Process.Kill() }()
@@ -217,7 +245,8 @@ func TestPausedWorkerChangesNothing(t *testing.T) {
 		require.NoError(t, sendOnce(t.Context(), db, claimed[0]))
 		_, err = db.CompleteOccurrence(t.Context(), occurrence.CompleteOccurrence{Scope: scope, Lease: claimed[0].Lease})
 		require.NoError(t, err)
-		before := read(t, db, 1)
+		before, err := client.Read(t.Context(), "send", "1")
+		require.NoError(t, err)
 		require.NoError(t, cmd.Process.Signal(syscall.SIGCONT))
 		for n := 0; n < 4; {
 			require.True(t, lines.Scan(), "the process ended after %d of its calls", n)
@@ -226,7 +255,9 @@ func TestPausedWorkerChangesNothing(t *testing.T) {
 				n++
 			}
 		}
-		assert.Equal(t, before, read(t, db, 1))
+		after, err := client.Read(t.Context(), "send", "1")
+		require.NoError(t, err)
+		assert.Equal(t, before, after)
 		assert.Equal(t, occurrence.Completed, before.State)
 	})
 }

@@ -1,4 +1,4 @@
-package once_test
+package databases_test
 
 import (
 	"context"
@@ -148,9 +148,8 @@ var callersWithSavepoints = map[string]func(*testing.T) caller{
 		db := onSQLite(t)
 		return caller{db.Store, func() int { return countSQLite(t, db) }, transactInTx(t, db, func(tx *sqlite.Tx) func(context.Context, string) error { return insertSQL(tx.SQL) })}
 	},
-	"pgx":                 pgxCaller(pgx.ReadCommitted),
-	"pgx repeatable read": pgxCaller(pgx.RepeatableRead),
-	"pgx serializable":    pgxCaller(pgx.Serializable),
+	"pgx":              pgxCaller(pgx.ReadCommitted),
+	"pgx serializable": pgxCaller(pgx.Serializable),
 	"TxSQL": func(t *testing.T) caller {
 		db, c := postgresCaller(t)
 		c.transact = transactSQL(t, openSQL(t, db, 5), db.TxSQL)

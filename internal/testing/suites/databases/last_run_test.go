@@ -1,21 +1,18 @@
-package idempotency_test
+package databases_test
 
 import (
 	"context"
 	"net/http"
+	"net/http/httptest"
 	"strconv"
 	"testing"
 
-	"github.com/countersign/countersign/countersigntest/mongotest"
-	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/idempotency"
 	"github.com/countersign/countersign/internal/httpchain"
 	"github.com/countersign/countersign/internal/testing/routers"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/mongo"
-	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -28,19 +25,15 @@ func (r *lateRouter) RoutePattern() string { return r.pattern }
 
 type lateRouterKey struct{}
 
-// A store checks a job against its cached trigger, and repeats the handler if that has changed. One with a test's clock doesn't.
+// A store checks a job against its cached trigger, and repeats the handler if that has changed.
 func TestHandlerThatCannotRunAgainReadsFirst(t *testing.T) {
+	t.Parallel()
 	t.Run("postgres", func(t *testing.T) {
-		db, err := postgres.New(t.Context(), postgrestest.New(t, "").Open().Pool(), nil)
-		require.NoError(t, err)
-		defer db.Close()
+		db := onPostgres(t, 4)
 		testReadsFirst(t, routers.Any(db), db)
 	})
 	t.Run("mongo", func(t *testing.T) {
-		withClock := mongotest.New(t, "").Open()
-		db, err := mongo.New(t.Context(), withClock.Client(), &mongo.Options{Database: withClock.Database().Name()})
-		require.NoError(t, err)
-		defer db.Close()
+		db := onMongo(t)
 		testReadsFirst(t, routers.Any(db), db)
 	})
 }
@@ -71,8 +64,11 @@ func testReadsFirst(t *testing.T, db routers.Database, triggers trigger.Store) {
 		revised := trigger.Trigger{ID: "ship", Schema: []byte(`{"maximum":` + strconv.Itoa(10+i) + `}`)}
 		_, err := triggers.RegisterTriggers(t.Context(), trigger.RegisterTriggers{Triggers: []trigger.Trigger{revised}})
 		require.NoError(t, err)
-		r := newRequest(name, "/orders", "")
-		r = r.WithContext(context.WithValue(r.Context(), lateRouterKey{}, &lateRouter{}))
-		assert.Equal(t, "200", routers.Summary(serve(idempotency.Middleware(db, quiet)(chains[name]), r)), name)
+		ctx := context.WithValue(t.Context(), lateRouterKey{}, &lateRouter{})
+		r := httptest.NewRequestWithContext(ctx, http.MethodPost, "/orders", nil)
+		r.Header.Set("Idempotency-Key", name)
+		w := httptest.NewRecorder()
+		idempotency.Middleware(db, routers.Quiet)(chains[name]).ServeHTTP(w, r)
+		assert.Equal(t, "200", routers.Summary(w), name)
 	}
 }

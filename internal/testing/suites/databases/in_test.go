@@ -1,4 +1,4 @@
-package once_test
+package databases_test
 
 import (
 	"context"
@@ -9,13 +9,13 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	mongodriver "go.mongodb.org/mongo-driver/v2/mongo"
@@ -56,7 +56,6 @@ var failures = map[string]func(context.Context) error{
 }
 
 func TestInIsSafeOnlyAfterTheCommit(t *testing.T) {
-	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		for _, step := range []struct {
 			v, answer string
@@ -86,7 +85,6 @@ func TestInIsSafeOnlyAfterTheCommit(t *testing.T) {
 }
 
 func TestInUndoesOnlyItsHandler(t *testing.T) {
-	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		results := map[string]once.Result[string]{}
 		errs := map[string]error{}
@@ -117,7 +115,6 @@ func TestInUndoesOnlyItsHandler(t *testing.T) {
 }
 
 func TestInGoesOnAfterAFailedStatement(t *testing.T) {
-	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		require.NoError(t, c.transact(func(ctx context.Context, tx callersTx) error {
 			_, err := tx.handleIn(ctx, 1, "twice", func(ctx context.Context) error {
@@ -141,7 +138,6 @@ func TestInGoesOnAfterAFailedStatement(t *testing.T) {
 }
 
 func TestInAbortsWhereItCannotUndo(t *testing.T) {
-	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		for n, name := range []string{"error", "panic", "refusal"} {
 			var earlier, result once.Result[string]
@@ -166,7 +162,6 @@ func TestInAbortsWhereItCannotUndo(t *testing.T) {
 
 // The driver's loop must not report success for a transaction that In has aborted.
 func TestInRefusesInsideWithTransaction(t *testing.T) {
-	tier.Slow(t)
 	t.Parallel()
 	db, c, insert := mongoCaller(t)
 	require.NoError(t, db.Client().UseSession(t.Context(), func(ctx context.Context) error {
@@ -182,7 +177,6 @@ func TestInRefusesInsideWithTransaction(t *testing.T) {
 }
 
 func TestInHandlesConcurrentDuplicatesOnce(t *testing.T) {
-	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		names := []string{"a", "b", "c", "d"}
 		answers := make([]string, len(names))
@@ -205,7 +199,6 @@ func TestInHandlesConcurrentDuplicatesOnce(t *testing.T) {
 }
 
 func TestInDoesNotTrustAnOldSnapshot(t *testing.T) {
-	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		require.NoError(t, c.transact(func(ctx context.Context, tx callersTx) error {
 			_, err := once.In(ctx, tx.joinedTx, id(2), func(context.Context) (int, error) { return 0, nil }) // takes the snapshot
@@ -217,11 +210,10 @@ func TestInDoesNotTrustAnOldSnapshot(t *testing.T) {
 			return nil
 		}))
 		c.requireWrites(t, "first")
-	}, map[string]func(*testing.T) caller{"repeatable read": callersWithSavepoints["pgx repeatable read"]})
+	}, map[string]func(*testing.T) caller{"repeatable read": pgxCaller(pgx.RepeatableRead)})
 }
 
 func TestInNests(t *testing.T) {
-	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		var undone, kept once.Result[string]
 		require.NoError(t, c.transact(func(outer context.Context, tx callersTx) error {
@@ -265,7 +257,6 @@ func TestHandlerOfInCannotCommit(t *testing.T) {
 
 // With open rows, no rollback can be sent.
 func TestInCommitsNothingThatItCouldNotUndo(t *testing.T) {
-	tier.Slow(t)
 	t.Parallel()
 	db := onPostgres(t, 2)
 	tx, err := openSQL(t, db, 1).BeginTx(t.Context(), nil)
@@ -280,7 +271,6 @@ func TestInCommitsNothingThatItCouldNotUndo(t *testing.T) {
 }
 
 func TestInStoresNoRefusalThatRestsOnADeadlock(t *testing.T) {
-	tier.Slow(t)
 	t.Parallel()
 	db := onPostgres(t, 2)
 	runs := 0
@@ -301,7 +291,6 @@ func TestInStoresNoRefusalThatRestsOnADeadlock(t *testing.T) {
 }
 
 func TestInCalledWrongly(t *testing.T) {
-	tier.Slow(t)
 	t.Parallel()
 	db := onSQLite(t)
 	for _, tx := range []once.Tx{nil, (*memory.Tx)(nil), &memory.Tx{}, db.Tx(nil)} {
