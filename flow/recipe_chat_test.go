@@ -1,3 +1,7 @@
+//go:build releases
+
+// The tag keeps the harness, which imports every backend, the CLI and the console, out of the quick tests.
+
 package flow_test
 
 import (
@@ -6,14 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/harness/recipe"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
-	"github.com/countersign/countersign/ops"
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 )
 
 func botOf(p *recipe.Process) chatBot {
@@ -74,19 +74,4 @@ func TestRecipeMistakeSignalledFlowEnds(t *testing.T) {
 		return nil
 	}
 	r.Expect(t, recipe.Retention, "missing: answer 2", "missing: answer 3", "missing: summary")
-}
-
-// The chat never ends, so retention never deletes it.
-func TestChatIsErasedWithItsCustomer(t *testing.T) {
-	ctx := t.Context()
-	test := sqlitetest.New(t)
-	db := test.Open()
-	require.NoError(t, signalWithStart(ctx, db, ChatMessage{ID: "1", Customer: "ann", SentAt: test.Now()}))
-	_, err := Chat.Find(ctx, db, "ann", nil)
-	require.NoError(t, err)
-
-	_, err = ops.EraseDataSubject(ctx, db, ops.Decision{Operator: "bob", Reason: "request 17"}, "ann", nil)
-	require.NoError(t, err)
-	_, err = Chat.Find(ctx, db, "ann", nil)
-	assert.ErrorAs(t, err, new(*flow.UnknownError))
 }

@@ -1,3 +1,7 @@
+//go:build releases
+
+// The tag keeps the harness, which imports every backend, the CLI and the console, out of the quick tests.
+
 package flow_test
 
 import (

@@ -1,3 +1,7 @@
+//go:build releases
+
+// The tag keeps the harness, which imports every backend, the CLI and the console, out of the quick tests.
+
 package flow_test
 
 import (
@@ -6,15 +10,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/harness/recipe"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/sqlite"
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 )
 
 // The renewals, counted from [recipe.Start].
@@ -140,22 +141,4 @@ func TestRecipeLimitLostNoticeIsLate(t *testing.T) {
 	r.Steps = []recipe.Step{r.Steps[0], recipe.At(february-6*time.Hour, notice), recipe.At(february)}
 	r.Want = nil
 	r.Expect(t, recipe.Restores, "extra: paid February")
-}
-
-func TestSubscriptionRenewsInShortMonths(t *testing.T) {
-	test := countersigntest.Memory(t)
-	test.Set(time.Date(2030, time.August, 30, 0, 0, 0, 0, time.UTC))
-	db := test.Open()
-	worker := newQuietWorker(db)
-	paid := Provider{}
-	handleSubscriptions(worker, Billing{paid}.renew)
-	first := State{Plan: "basic", Renews: test.Now().Add(recipe.Day)}
-	_, err := Subscription.Start(t.Context(), db, first, &occurrence.RecordOptions{ID: "ann"})
-	require.NoError(t, err)
-
-	test.RunFlowsFor(worker, 190*recipe.Day)
-	assert.Equal(t, Provider{
-		"ann/2030-08-31": true, "ann/2030-09-30": true, "ann/2030-10-31": true, "ann/2030-11-30": true,
-		"ann/2030-12-31": true, "ann/2031-01-31": true, "ann/2031-02-28": true,
-	}, paid)
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
-	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
@@ -150,7 +149,8 @@ func TestOnlyYourOwnIDsKeepTheirKeysAcrossARestore(t *testing.T) {
 			keys[claimed[0].Publications[0].ID] = true
 		}
 		db, backUp := withBackup(t)
-		backendtest.MakeID(t, db) // the service has started before the backup
+		_, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Owners: 1}) // makes the store's id before the backup
+		require.NoError(t, err)
 		restore := backUp()
 		handle(db)
 		handle(restore())
