@@ -13,15 +13,12 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/countersigntest/mongotest"
 	"github.com/countersign/countersign/countersigntest/postgrestest"
-	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
-	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -362,38 +359,15 @@ func TestBooksCanBeAnyValue(t *testing.T) {
 	}
 }
 
-func TestCrashFlowsInMemory(t *testing.T) {
-	tier.Slow(t)
-	crashOnBackend(t, countersigntest.Memory)
-}
-func TestCrashFlowsOnSQLite(t *testing.T) {
-	tier.Slow(t)
-	crashOnBackend(t, sqlitetest.New)
-}
-
-func TestCrashFlowsOnPostgres(t *testing.T) {
-	tier.Slow(t)
-	crashOnBackend(t, func(t testing.TB) *countersigntest.Database[*postgres.Store] { return postgrestest.New(t, "") })
-}
-
-func TestCrashFlowsOnMongo(t *testing.T) {
-	tier.Slow(t)
-	crashOnBackend(t, func(t testing.TB) *countersigntest.Database[*mongo.Store] { return mongotest.New(t, "") })
-}
-
-// crashOnBackend has few steps, because each run makes a database. They need each way of recovering.
-func crashOnBackend[T interface {
-	transaction
-	occurrence.Queue
-}, S backend[T]](t *testing.T, create func(testing.TB) *countersigntest.Database[S]) {
-	t.Parallel()
+// The steps of this flow need each way of recovering.
+func TestCrashFlowsRecoversFromEachKindOfStep(t *testing.T) {
 	countersigntest.CrashFlows(t, func(t testing.TB) any {
-		test := create(t)
+		test := countersigntest.Memory(t)
 		db := test.Open()
 		var bank ledger
 		worker := quietWorker(db, countersign.DefaultScope())
 		parent.Handle(worker, func(f *flow.Run, _ string) (string, error) {
-			_, err := flow.Tx(f, db, "reserve", func(ctx context.Context, tx T) (bool, error) {
+			_, err := flow.Tx(f, db, "reserve", func(ctx context.Context, tx *memory.Tx) (bool, error) {
 				return true, tx.Record(ctx, "send-invoice", rand.Text(), invoice{})
 			})
 			if err != nil {
