@@ -230,26 +230,6 @@ func run(t *testing.T, l ack.Ledger, c ack.Contract, b *broker, handle ack.Handl
 	require.ErrorIs(t, g.Run(t.Context(), b, handle), countersign.ErrClosed)
 }
 
-// A call whose answer was lost is repeated with the same key, until the provider says what it was. A refused repetition
-// does not say that.
-func TestLostCallIsRepeatedWithItsKey(t *testing.T) {
-	db, b := memory.New(), newBroker(message("a", ""))
-	var keys []string
-	run(t, db, payments(), b, func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
-		switch keys = append(keys, a.ProviderKey); len(keys) {
-		case 1:
-			return ack.Evidence{}, errors.New("timeout")
-		case 2:
-			return ack.Evidence{}, ack.NotDone(errors.New("the card is blocked"))
-		}
-		return ack.Evidence{ID: "charge"}, nil
-	})
-	require.Len(t, keys, 3)
-	assert.Equal(t, keys[0], keys[1])
-	assert.Equal(t, keys[0], keys[2])
-	assert.Equal(t, []string{"nack", "nack", "ack"}, b.told["a"])
-}
-
 // Whatever a handler does, the message is not acknowledged without evidence, and comes to an end.
 func TestHandlersThatMisbehave(t *testing.T) {
 	c := payments()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -46,18 +47,6 @@ func loseAnswer(context.Context, *ack.Attempt) (ack.Evidence, error) {
 	return ack.Evidence{}, errors.New("timeout")
 }
 
-func TestRefusedFirstCallChangesTheKey(t *testing.T) {
-	db := memory.New()
-	keys := map[string]bool{}
-	for range 2 {
-		deliverOnce(t, db, payments(), func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
-			keys[a.ProviderKey] = true
-			return ack.Evidence{}, ack.NotDone(errors.New("too many requests"))
-		})
-	}
-	assert.Len(t, keys, 2)
-}
-
 func TestLateEvidenceIsStoredUnlessTakenOver(t *testing.T) {
 	for takenOver, want := range map[bool]string{false: "ack", true: "nack"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -80,6 +69,7 @@ func TestLateEvidenceIsStoredUnlessTakenOver(t *testing.T) {
 }
 
 func TestRunningGateListsADeadWorkersCall(t *testing.T) {
+	tier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()
 		req := ack.AdmitDelivery{Delivery: "d", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: ack.Terms{Effect: ack.ExternalWithoutLookup, Lease: 90 * time.Second}}

@@ -218,9 +218,10 @@ func TestLetterOfAGateStaysWhileItCanBeReopened(t *testing.T) {
 		require.NoError(s, err)
 		assert.Equal(s, 2, places[0].Stuck)
 
-		s.startGate(gateOfOrders(), idleSource(), nil)
+		stop := s.startGate(gateOfOrders(), idleSource(), nil)
 		s.mark("k", "undated")
 		assert.Len(s, s.takeRuns(), 2)
+		stop()
 		time.Sleep(3 * day)
 		s.prune(retention.Policy{})
 		assert.Zero(s, s.rows())

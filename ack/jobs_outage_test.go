@@ -72,7 +72,7 @@ func TestJobThatAConsumerCannotBeginLosesNoAttempt(t *testing.T) {
 					require.NoError(t, err)
 					time.Sleep(time.Millisecond)
 				}
-				ctx, stop := context.WithTimeout(t.Context(), time.Hour)
+				ctx, stop := context.WithTimeout(t.Context(), 25*time.Minute)
 				defer stop()
 				require.ErrorIs(t, consume(ctx, db), context.DeadlineExceeded)
 

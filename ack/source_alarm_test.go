@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -41,6 +42,7 @@ func alarmsOf(t *testing.T, db *memory.Store) (a alarms) {
 }
 
 func TestGivenUpMessageRaisesOneAlarm(t *testing.T) {
+	tier.Slow(t)
 	const refusal = "a message was given up in the last hour by the consumer h: it had no attempts left (exhausted)"
 	fromBroker := func(keeper ack.Keeper) func(*testing.T, *memory.Store) ack.Source {
 		return func(*testing.T, *memory.Store) ack.Source {

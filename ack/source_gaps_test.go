@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/stretchr/testify/assert"
 )
 
@@ -54,6 +55,7 @@ func loseLine(t *testing.T, run consumer) (timedSource, *script) {
 }
 
 func TestBrokerOutageKeepsTheOrderOfAKey(t *testing.T) {
+	tier.Slow(t)
 	for outage := time.Second; outage < 6*time.Minute; outage += 13 * time.Second {
 		t.Run(outage.String(), func(t *testing.T) {
 			onBothConsumers(t, func(t *testing.T, run consumer) {

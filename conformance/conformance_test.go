@@ -446,6 +446,7 @@ func TestSchemaRefuses(t *testing.T) {
 // Add an unknown field to each object of these scenarios in turn. Together they have
 // every kind of object.
 func TestSchemaRefusesUnknownFields(t *testing.T) {
+	tier.Thorough(t)
 	for _, id := range everyKindOfObject {
 		for _, path := range objects(scenarioDoc(t, id), nil) {
 			doc := scenarioDoc(t, id)
@@ -458,7 +459,7 @@ func TestSchemaRefusesUnknownFields(t *testing.T) {
 
 // Remove each field of the same objects in turn.
 func TestSchemaRefusesMissingFields(t *testing.T) {
-	tier.Slow(t)
+	tier.Thorough(t)
 	for _, id := range everyKindOfObject {
 		for _, path := range objects(scenarioDoc(t, id), nil) {
 			for field := range at(scenarioDoc(t, id), path...).(map[string]any) {

@@ -144,7 +144,7 @@ func TestLogFixturesAreComplete(t *testing.T) {
 // An unknown field must be refused everywhere, because it could be an expectation that
 // nobody checks.
 func TestLogSchemasRefuseUnknownFields(t *testing.T) {
-	tier.Slow(t)
+	tier.Thorough(t)
 	for _, folder := range logFolders {
 		schema := schemaNamed(t, folder.name)
 		for name := range folder.models {

@@ -187,6 +187,7 @@ type staticEvent struct {
 }
 
 func TestEventIsRefusedOrLoggedExactlyIfItLosesData(t *testing.T) {
+	tier.Slow(t)
 	seeds := 1000
 	if tier.IsThorough() {
 		seeds = 20_000

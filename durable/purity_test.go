@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -214,6 +215,7 @@ func tellInTx[S, C, E any](t *testing.T, db *memory.Store, m durable.Machine[S, 
 
 // A comparison allocates for each article, so the allocations show whether there was one.
 func TestComparisonOfSharedDataEnds(t *testing.T) {
+	tier.Slow(t)
 	type command int
 	const articles = 10_000
 	db := memory.New()

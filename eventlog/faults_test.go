@@ -299,6 +299,7 @@ func inVirtualTime(t *testing.T, seed uint64, test func(t *testing.T)) {
 // Whatever fails: the events of each source are handled in order and none is missed, and no two
 // handlers have events of one source at the same time.
 func TestObserverInRandomHistories(t *testing.T) {
+	tier.Slow(t)
 	for seed := range *seeds {
 		inVirtualTime(t, seed, func(t *testing.T) {
 			h := newHistory(t)

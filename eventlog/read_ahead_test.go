@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -16,6 +17,7 @@ import (
 // The events of a busy source wait in memory, unless the source is set aside. That happens after 32 MiB, although those
 // are far fewer events than PageSize.
 func TestBusySourceIsSetAsideAfterManyBytes(t *testing.T) {
+	tier.Slow(t)
 	for name, test := range map[string]struct{ events, partitions int }{
 		"a few pages wait in memory": {events: 20},
 		"many pages are read again":  {events: 48, partitions: 1},

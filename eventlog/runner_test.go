@@ -177,6 +177,7 @@ func TestRunWaitsForItsHandlers(t *testing.T) {
 
 // Healthy partitions keep their rate next to many that fail, hang or are replayed.
 func TestPartitionsAreIsolated(t *testing.T) {
+	tier.Slow(t)
 	const healthy, events = 40, 20_000
 	drain := func(t *testing.T, bad int, makeBad func(w *world) []string) time.Duration {
 		var took time.Duration

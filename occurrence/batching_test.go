@@ -136,6 +136,7 @@ func (l *loadedWorker) underLoad(f func()) {
 }
 
 func TestBusyWorkerSharesItsTransactions(t *testing.T) {
+	tier.Slow(t)
 	for workers := 1; workers <= 3; workers++ {
 		synctest.Test(t, func(t *testing.T) {
 			l := newLoadedWorker(t)
@@ -335,6 +336,7 @@ func TestLastAttemptDoesNotWaitBehindAWrapperThatClaimsTwice(t *testing.T) {
 }
 
 func TestGatheringHoldsUpNoBacklog(t *testing.T) {
+	tier.Slow(t)
 	const jobs, jobTime = 40, time.Millisecond
 	for name, c := range map[string]struct {
 		options  occurrence.JobOptions

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/trigger"
@@ -85,6 +86,7 @@ func (r redirecting) RecordOccurrences(ctx context.Context, req occurrence.Recor
 }
 
 func TestRecordAllTakesOneCommit(t *testing.T) {
+	tier.Slow(t)
 	tenant := countersign.Scope{EventStore: countersign.DefaultScope().EventStore, Namespace: "eu"}
 	for name, c := range map[string]struct {
 		count, size        int

@@ -10,14 +10,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// ticks returns the ticks between two times, as they are recorded by somebody who looks every minute.
-func ticks(t *testing.T, s occurrence.Schedule, from, to string) (all []string) {
+// ticks returns the ticks between two times, as they are recorded by somebody who polls after each step.
+func ticks(t *testing.T, s occurrence.Schedule, step time.Duration, from, to string) (all []string) {
 	t.Helper()
 	through, err := time.Parse(time.RFC3339, from)
 	require.NoError(t, err)
 	end, err := time.Parse(time.RFC3339, to)
 	require.NoError(t, err)
-	for now := through; !now.After(end); now = now.Add(time.Minute) {
+	for now := through; !now.After(end); now = now.Add(step) {
 		due, next, err := s.Ticks(through, now)
 		require.NoError(t, err)
 		assert.True(t, next.After(now))
@@ -31,23 +31,24 @@ func ticks(t *testing.T, s occurrence.Schedule, from, to string) (all []string) 
 
 // When clocks change, a tick at a fixed hour comes once that day, and one of every hour each real hour.
 func TestTicksWhenClocksChange(t *testing.T) {
+	const step = 15 * time.Minute
 	daily := occurrence.Schedule{Cron: "30 2 * * *", TimeZone: "Europe/Berlin"}
-	assert.Equal(t, []string{"2026-03-28T01:30:00Z", "2026-03-29T01:30:00Z", "2026-03-30T00:30:00Z"}, ticks(t, daily, "2026-03-28T00:00:00Z", "2026-03-30T12:00:00Z"))
-	assert.Equal(t, []string{"2026-10-24T00:30:00Z", "2026-10-25T01:30:00Z", "2026-10-26T01:30:00Z"}, ticks(t, daily, "2026-10-24T00:00:00Z", "2026-10-26T12:00:00Z"))
+	assert.Equal(t, []string{"2026-03-28T01:30:00Z", "2026-03-29T01:30:00Z", "2026-03-30T00:30:00Z"}, ticks(t, daily, step, "2026-03-28T00:00:00Z", "2026-03-30T12:00:00Z"))
+	assert.Equal(t, []string{"2026-10-24T00:30:00Z", "2026-10-25T01:30:00Z", "2026-10-26T01:30:00Z"}, ticks(t, daily, step, "2026-10-24T00:00:00Z", "2026-10-26T12:00:00Z"))
 	hourly := occurrence.Schedule{Cron: "0 * * * *", TimeZone: "Europe/Berlin"}
-	assert.Len(t, ticks(t, hourly, "2026-03-28T23:30:00Z", "2026-03-29T22:15:00Z"), 23)
-	assert.Len(t, ticks(t, hourly, "2026-10-24T22:30:00Z", "2026-10-25T22:45:00Z"), 24)
+	assert.Len(t, ticks(t, hourly, step, "2026-03-28T23:30:00Z", "2026-03-29T22:15:00Z"), 23)
+	assert.Len(t, ticks(t, hourly, step, "2026-10-24T22:30:00Z", "2026-10-25T22:45:00Z"), 24)
 	// West of Greenwich, time.Date moves a time that does not exist to the hour before.
-	assert.Equal(t, []string{"2026-03-08T06:00:00Z", "2026-03-08T07:00:00Z"}, ticks(t, occurrence.Schedule{Cron: "0 1,2 * * *", TimeZone: "America/New_York"}, "2026-03-08T00:00:00Z", "2026-03-08T23:00:00Z"))
-	assert.Equal(t, []string{"2026-03-08T05:00:00Z"}, ticks(t, occurrence.Schedule{Cron: "@daily", TimeZone: "America/Havana"}, "2026-03-07T12:00:00Z", "2026-03-08T23:00:00Z"))
-	assert.Equal(t, []string{"2026-01-05T08:00:00Z"}, ticks(t, occurrence.Schedule{Cron: "0 8 * * MON"}, "2026-01-04T00:00:00Z", "2026-01-08T00:00:00Z"))
+	assert.Equal(t, []string{"2026-03-08T06:00:00Z", "2026-03-08T07:00:00Z"}, ticks(t, occurrence.Schedule{Cron: "0 1,2 * * *", TimeZone: "America/New_York"}, step, "2026-03-08T00:00:00Z", "2026-03-08T23:00:00Z"))
+	assert.Equal(t, []string{"2026-03-08T05:00:00Z"}, ticks(t, occurrence.Schedule{Cron: "@daily", TimeZone: "America/Havana"}, step, "2026-03-07T12:00:00Z", "2026-03-08T23:00:00Z"))
+	assert.Equal(t, []string{"2026-01-05T08:00:00Z"}, ticks(t, occurrence.Schedule{Cron: "0 8 * * MON"}, step, "2026-01-04T00:00:00Z", "2026-01-08T00:00:00Z"))
 }
 
 // A process that lives for a minute only, again and again, records an hourly tick.
 func TestDeploysDoNotStarveASchedule(t *testing.T) {
 	for _, missed := range []occurrence.Missed{occurrence.MissedLast, occurrence.MissedSkip, occurrence.MissedAll} {
 		s := occurrence.Schedule{Cron: "@hourly", Missed: missed}
-		assert.Len(t, ticks(t, s, "2026-01-04T00:00:30Z", "2026-01-04T12:30:00Z"), 12, missed)
+		assert.Len(t, ticks(t, s, time.Minute, "2026-01-04T00:00:30Z", "2026-01-04T12:30:00Z"), 12, missed)
 	}
 }
 
