@@ -1,7 +1,5 @@
 //go:build releases
 
-// The tag keeps the harness, which imports every backend, the CLI and the console, out of the quick tests.
-
 package flow_test
 
 import (
@@ -50,7 +48,7 @@ func newChatRecipe() recipe.Recipe {
 
 func TestRecipeSignalWithStart(t *testing.T) {
 	tier.Slow(t)
-	newChatRecipe().Check(t)
+	checkSample(t, newChatRecipe(), recipe.Retention, recipe.PostgresRace, recipe.Rollout)
 }
 
 func TestRecipeMistakeSignalledFlowEnds(t *testing.T) {

@@ -1,7 +1,5 @@
 //go:build releases
 
-// The tag keeps the harness, which imports every backend, the CLI and the console, out of the quick tests.
-
 package flow_test
 
 import (
@@ -114,12 +112,12 @@ func TestRecipeCheckout(t *testing.T) {
 	)
 	r.Rows = "SELECT quantity || ' in stock' FROM stock"
 	r.Want = append(r.Want, "returned settlement-2", "charged b", "refunded b", "returned settlement-3", "9 in stock")
-	r.Check(t)
+	checkSample(t, r, recipe.Restores, recipe.Retention, recipe.PostgresRace)
 }
 
 // After the restore, the first card has funds, and its look-up does not see that the backup card has paid.
 func TestRecipeMistakeCheckoutLooksUpByKey(t *testing.T) {
-	tier.Slow(t)
+	tier.Thorough(t)
 	r := newCheckoutRecipe()
 	r.Deploy = r.Old
 	r.Expect(t, recipe.Restores, "extra: charged a")
@@ -137,7 +135,7 @@ func TestRecipeMistakeWebhookWithoutItsTime(t *testing.T) {
 
 // The deadline passes before the lost settlement is sent again. The runbook lists this case.
 func TestRecipeLimitLostSettlementIsLate(t *testing.T) {
-	tier.Slow(t)
+	tier.Thorough(t)
 	r := newCheckoutRecipe()
 	r.Steps[1].At = 7*recipe.Day - 3*time.Hour
 	r.Steps = append(r.Steps, recipe.At(7*recipe.Day+3*time.Hour))

@@ -1,7 +1,5 @@
 //go:build releases
 
-// The tag keeps the harness, which imports every backend, the CLI and the console, out of the quick tests.
-
 package flow_test
 
 import (
@@ -119,12 +117,12 @@ func newSubscriptionRecipe() recipe.Recipe {
 
 func TestRecipeSubscription(t *testing.T) {
 	tier.Slow(t)
-	newSubscriptionRecipe().Check(t)
+	checkSample(t, newSubscriptionRecipe(), recipe.Retention, recipe.MongoRace)
 }
 
 // After a restore, February is charged in another round, and the card that was declined in March has funds.
 func TestRecipeMistakeSubscriptionUsesTheStepsKey(t *testing.T) {
-	tier.Slow(t)
+	tier.Thorough(t)
 	r := newSubscriptionRecipe()
 	r.Deploy = func(p *recipe.Process) error {
 		handleSubscriptions(p.Service.Worker, stepKeys{invoiceBank{p}}.renewInAStep)
@@ -135,7 +133,7 @@ func TestRecipeMistakeSubscriptionUsesTheStepsKey(t *testing.T) {
 
 // The renewal is due before the lost notice is sent again. The runbook lists this case.
 func TestRecipeLimitLostNoticeIsLate(t *testing.T) {
-	tier.Slow(t)
+	tier.Thorough(t)
 	r := newSubscriptionRecipe()
 	notice := signalMessage("end", Ended, struct{}{})
 	r.Steps = []recipe.Step{r.Steps[0], recipe.At(february-6*time.Hour, notice), recipe.At(february)}

@@ -244,7 +244,7 @@ func TestFanOutGoesOnAfterItsFirstChildrenHaveEnded(t *testing.T) {
 }
 
 func TestParentGetsNoResultsBeyondTheLimitOfAWait(t *testing.T) {
-	tier.Slow(t)
+	tier.Thorough(t)
 	const fitting = flowstore.MaxChildBytes / occurrence.MaxPayloadBytes
 	w := newWorld(t)
 	w.start()

@@ -16,7 +16,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
-	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/sqlite"
@@ -86,12 +85,12 @@ func TestWorkersKeepTheRateAndReachIt(t *testing.T) {
 	})
 }
 
+// The timeout exceeds DefaultTimeout, and the first delay exceeds LongestRetry.
 func TestJobHasItsOwnTimeoutAndBackoff(t *testing.T) {
-	tier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		db := newBubbleStore(t)
-		job := occurrence.Define[int]("hangs", occurrence.JobOptions{Attempts: 4, Timeout: time.Hour, Backoff: func(attempt int) time.Duration {
-			return []time.Duration{24 * time.Hour, -1}[attempt-1] // panics in attempt 3
+		job := occurrence.Define[int]("hangs", occurrence.JobOptions{Attempts: 4, Timeout: 6 * time.Minute, Backoff: func(attempt int) time.Duration {
+			return []time.Duration{20 * time.Minute, -1}[attempt-1] // panics in attempt 3
 		}})
 		recorded, err := job.Record(t.Context(), db, 0, nil)
 		require.NoError(t, err)
@@ -104,10 +103,10 @@ func TestJobHasItsOwnTimeoutAndBackoff(t *testing.T) {
 			return ctx.Err()
 		})
 		runInBubble(t, w)
-		for _, want := range []time.Duration{0, 25 * time.Hour, 26 * time.Hour, 27*time.Hour + 4*time.Second} {
+		for _, want := range []time.Duration{0, 26 * time.Minute, 32 * time.Minute, 38*time.Minute + 4*time.Second} {
 			assert.Equal(t, want, <-began)
 		}
-		time.Sleep(61 * time.Minute)
+		time.Sleep(7 * time.Minute)
 		stored, err := db.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{Scope: countersign.DefaultScope(), ID: recorded.ID})
 		require.NoError(t, err)
 		assert.Equal(t, occurrence.Quarantined, stored.State)
