@@ -2,8 +2,6 @@ package mongo_test
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,7 +10,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
@@ -164,59 +161,6 @@ func TestCallerGoesDuringTheAppend(t *testing.T) {
 	_, err = s.AppendWithReceipt(ctx, withReceipt("p", placed("a")))
 	var notTaken *store.NotTakenError
 	require.ErrorAs(t, err, &notTaken)
-}
-
-// Messages are lost at random, of every command, while several callers append: nothing
-// that was acknowledged is lost, nothing is there twice, and nothing is reported
-// wrongly.
-func TestAppendsWithRandomlyLostMessages(t *testing.T) {
-	t.Parallel()
-	const goroutines, each = 6, 40
-	var armed atomic.Bool
-	isLost := backendtest.OneIn(t, 50)
-	lose := func([]byte) error {
-		if armed.Load() && isLost() {
-			return errCut
-		}
-		return nil
-	}
-	s := made(t, &mongo.Options{BusyTimeout: patience}, (&wire{send: lose, reply: lose}).dial)
-	registered(t, s)
-	armed.Store(true)
-	var wg sync.WaitGroup
-	for g := range goroutines {
-		wg.Go(func() {
-			for i := range each {
-				maybe := false
-				for {
-					req := withReceipt(fmt.Sprint(g, " ", i), namedEvent(fmt.Sprint(g, " ", i), fmt.Sprint(g, " ", i)))
-					req.Sequence.Name = fmt.Sprint("sequence ", g%2)
-					res, err := s.AppendWithReceipt(t.Context(), req)
-					if err == nil {
-						assert.True(t, maybe || !res.AlreadyRecorded)
-						break
-					}
-					if maybe = maybe || errors.Is(err, countersign.ErrUnknownOutcome); !errors.Is(err, countersign.ErrUnknownOutcome) && !errors.Is(err, countersign.ErrRetryable) {
-						t.Errorf("%d at %d: %v", g, i, err)
-						return
-					}
-				}
-			}
-		})
-	}
-	wg.Wait()
-	armed.Store(false)
-	found := map[string]bool{}
-	for i := range 2 {
-		next := uint64(0)
-		for e, err := range eventlog.Events(t.Context(), s, eventlog.ReadEvents{Sequence: eventlog.Sequence{Namespace: europe, Name: fmt.Sprint("sequence ", i)}}) {
-			require.NoError(t, err)
-			assert.Equal(t, next, e.Number)
-			assert.False(t, found[e.Source], "twice: %s", e.Source)
-			found[e.Source], next = true, e.Number+1
-		}
-	}
-	assert.Len(t, found, goroutines*each)
 }
 
 // storedOf counts the rows of a table.

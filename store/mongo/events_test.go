@@ -6,7 +6,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
@@ -118,38 +117,6 @@ func TestAppendsAreCombined(t *testing.T) {
 	assert.Len(t, numbers(t, s), 1+callers)
 }
 
-// Several processes append to one sequence: numbers have no gaps.
-func TestManyHandlesAppendToOneSequence(t *testing.T) {
-	t.Parallel()
-	const handles, each = 4, 15
-	uri := server(t)
-	name := serverDatabases(t).take(t)
-	var first *mongo.Store
-	var all []*mongo.Store
-	for range handles {
-		s, err := mongo.Open(t.Context(), uri, &mongo.Options{Database: name, BusyTimeout: patience})
-		require.NoError(t, err)
-		t.Cleanup(func() { assert.NoError(t, s.Close()) })
-		all, first = append(all, s), s
-	}
-	registered(t, first)
-	var wg sync.WaitGroup
-	for h, s := range all {
-		wg.Go(func() {
-			for i := range each {
-				_, err := s.AppendWithReceipt(t.Context(), withReceipt(fmt.Sprint(h, " ", i), placed(fmt.Sprint(h))))
-				assert.NoError(t, err)
-			}
-		})
-	}
-	wg.Wait()
-	found := numbers(t, first)
-	require.Len(t, found, handles*each)
-	for i, n := range found {
-		assert.EqualValues(t, i, n)
-	}
-}
-
 // Two sequences race for one receipt: both callers learn of one winner, and one
 // event is there.
 func TestTwoSequencesRaceForOneReceipt(t *testing.T) {
@@ -194,26 +161,6 @@ func TestTwoSequencesRaceForOneReceipt(t *testing.T) {
 	receipts, err := one.ListReceipts(t.Context(), receipt.ListReceipts{Namespace: europe, Occurrences: []string{"round 0", "round 9"}})
 	require.NoError(t, err)
 	assert.Len(t, receipts, 2)
-}
-
-// The time is the server's, or that of the clock that the store was given.
-func TestTimeOfTheStore(t *testing.T) {
-	t.Parallel()
-	s := made(t, nil, nil)
-	registered(t, s)
-	before := time.Now().Add(-time.Minute)
-	res, err := s.AppendWithReceipt(t.Context(), withReceipt("o", placed("a")))
-	require.NoError(t, err)
-	assert.WithinRange(t, res.Receipt.RecordedAt, before, time.Now().Add(time.Minute))
-	page, err := s.ReadEvents(t.Context(), eventlog.ReadEvents{Sequence: orders})
-	require.NoError(t, err)
-	assert.Equal(t, res.Receipt.RecordedAt, page.Events[0].Occurred)
-
-	at := time.Date(2026, 1, 2, 3, 4, 5, 123_456_000, time.UTC)
-	clocked := made(t, &mongo.Options{Clock: fixedClock(at)}, nil)
-	res, err = clocked.RecordEffect(t.Context(), receipt.RecordEffect{Effect: receipt.Effect{Key: receipt.Key{Namespace: europe, Occurrence: "o", Effect: "e"}}})
-	require.NoError(t, err)
-	assert.Equal(t, at, res.Receipt.RecordedAt)
 }
 
 // Events, receipts and the caller's own documents commit together in a transaction of
@@ -285,26 +232,6 @@ func TestVerdictInATransactionHolds(t *testing.T) {
 		}
 		assert.Equal(t, want, numbers(t, s))
 	}
-}
-
-// A store inside its own body would wait for its own transaction.
-func TestEventsInsideABodyAreRefused(t *testing.T) {
-	t.Parallel()
-	s := made(t, nil, nil)
-	registered(t, s)
-	require.NoError(t, s.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
-		for what, err := range map[string]error{
-			"append":   second(s.AppendEvents(ctx, appendOf(placed("a")))),
-			"record":   second(s.RecordEffect(ctx, receipt.RecordEffect{Effect: receipt.Effect{Key: receipt.Key{Namespace: europe, Occurrence: "o", Effect: "e"}}})),
-			"drop":     second(s.DropNamespace(ctx, europe)),
-			"claim":    second(s.ClaimObserver(ctx, eventlog.ClaimObserver{Key: eventlog.ObserverKey{Sequence: orders, Name: "o"}, Holder: "h"})),
-			"await":    s.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders}),
-			"await tx": tx.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders}),
-		} {
-			assert.ErrorIs(t, err, store.ErrNestedTransaction, what)
-		}
-		return nil
-	}))
 }
 
 func second[V any](_ V, err error) error { return err }

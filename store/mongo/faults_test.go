@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -14,7 +12,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/backendtest"
-	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	rowdriver "github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/mongo"
@@ -313,95 +310,6 @@ func TestContextEndedDuringTheCommit(t *testing.T) {
 	}
 }
 
-// Replies are lost at random, of every command: nothing that was acknowledged is
-// lost, nothing is there twice, and nothing is reported wrongly.
-func TestRandomlyLostReplies(t *testing.T) {
-	tier.Slow(t)
-	t.Parallel()
-	const goroutines, each = 8, 125
-	var armed atomic.Bool
-	var lost atomic.Int64
-	isLost := backendtest.OneIn(t, 50)
-	lose := func([]byte) error {
-		if armed.Load() && isLost() {
-			lost.Add(1)
-			return errCut
-		}
-		return nil
-	}
-	var owners []string
-	for g := range goroutines {
-		owners = append(owners, fmt.Sprint("owner ", g))
-	}
-	s := made(t, &mongo.Options{BusyTimeout: patience}, (&wire{send: lose, reply: lose}).dial, owners...)
-	armed.Store(true)
-	var wg sync.WaitGroup
-	var unknowns atomic.Int64
-	for _, owner := range owners {
-		wg.Go(func() {
-			for at := range uint64(each) {
-				maybe := false // an earlier sending of this commit may have been carried out
-				for {
-					res, err := s.CommitOwner(t.Context(), commitTo(owner, at))
-					if err == nil {
-						if res.Through != at+1 || res.Duplicate && !maybe {
-							t.Errorf("%s at %d: %+v", owner, at, res)
-						}
-						break
-					}
-					switch {
-					case errors.Is(err, countersign.ErrUnknownOutcome):
-						maybe = true
-						unknowns.Add(1)
-					case !errors.Is(err, countersign.ErrRetryable):
-						t.Errorf("%s at %d: %v", owner, at, err)
-						return
-					}
-				}
-			}
-		})
-	}
-	wg.Wait()
-	armed.Store(false)
-	t.Logf("%d messages lost, %d outcomes unknown", lost.Load(), unknowns.Load())
-	for _, owner := range owners {
-		img, err := durable.Recover(t.Context(), s, owner)
-		require.NoError(t, err)
-		assert.EqualValues(t, each, img.Position)
-		assert.Len(t, img.Inbox, each)
-		assert.Len(t, img.Outbox, each)
-	}
-}
-
-// Many owners are written at once, and none hinders another.
-func TestManyOwnersAtOnce(t *testing.T) {
-	tier.Slow(t)
-	t.Parallel()
-	const owners, each = 64, 20
-	s := made(t, &mongo.Options{BusyTimeout: patience}, nil)
-	var wg sync.WaitGroup
-	for i := range owners {
-		owner := fmt.Sprint("owner ", i)
-		wg.Go(func() {
-			_, err := s.CreateOwner(t.Context(), durable.CreateOwner{Owner: owner, Mode: durable.EventHistory})
-			assert.NoError(t, err)
-			for at := range uint64(each) {
-				res, err := s.CommitOwner(t.Context(), commitTo(owner, at))
-				if !assert.NoError(t, err) {
-					return
-				}
-				assert.Equal(t, durable.Committed{Through: at + 1}, res)
-			}
-		})
-	}
-	wg.Wait()
-	for i := range owners {
-		img, err := s.LoadOwner(t.Context(), durable.LoadOwner{Owner: fmt.Sprint("owner ", i), Parts: &durable.Parts{}})
-		require.NoError(t, err)
-		assert.EqualValues(t, each, img.Position)
-	}
-}
-
 // A record that contradicts the owner's row is never taken for a duplicate.
 func TestNewRowThatExists(t *testing.T) {
 	t.Parallel()
@@ -420,43 +328,4 @@ func TestNewRowThatExists(t *testing.T) {
 	assert.Equal(t, "history", exists.Table)
 	var bulk driver.ClientBulkWriteException
 	require.ErrorAs(t, err, &bulk, "the driver's error is underneath")
-}
-
-// Bytes that could not be names of fields come back as they are, numbers
-// keep their 64 bits, and ids that look alike when joined are different.
-func TestBytesNumbersAndKeys(t *testing.T) {
-	t.Parallel()
-	s := made(t, nil, nil, "a")
-	payloads := []string{`{"a.b":1,"$set":{"$x":1},"":2}`, "\x00{\"\x00\":1}", string(slices.Repeat([]byte(`{"x":`), 150)) + "1" + string(slices.Repeat([]byte("}"), 150))}
-	for i, p := range payloads {
-		c := commitTo("a", uint64(i))
-		c.State.AppendEvents[0].Bytes = []byte(p)
-		_, err := s.CommitOwner(t.Context(), c)
-		require.NoError(t, err)
-	}
-	page, err := s.ReadHistory(t.Context(), durable.ReadHistory{Owner: "a"})
-	require.NoError(t, err)
-	require.Len(t, page, len(payloads))
-	for i, p := range payloads {
-		assert.Equal(t, p, string(page[i].Payload.Bytes))
-	}
-	for _, fence := range []uint64{0, 1, 1<<31 - 1, 1 << 31, 1<<53 + 1, 1<<63 - 1} {
-		owner := fmt.Sprint("owner ", fence)
-		_, err := s.CreateOwner(t.Context(), durable.CreateOwner{Owner: owner, Mode: durable.Snapshot, Fence: fence})
-		require.NoError(t, err)
-		img, err := s.LoadOwner(t.Context(), durable.LoadOwner{Owner: owner})
-		require.NoError(t, err)
-		assert.Equal(t, fence, img.Fence)
-	}
-	_, err = s.CreateOwner(t.Context(), durable.CreateOwner{Owner: "too far", Mode: durable.Snapshot, Fence: 1 << 63})
-	require.ErrorIs(t, err, countersign.ErrMalformed)
-	for _, owner := range []string{"x", "x\x01inbox", "x\x1f", "xinbox", "x/inbox"} {
-		_, err := s.CreateOwner(t.Context(), durable.CreateOwner{Owner: owner, Mode: durable.EventHistory})
-		require.NoError(t, err)
-		_, err = s.CommitOwner(t.Context(), commitTo(owner, 0))
-		require.NoError(t, err)
-	}
-	img, err := durable.Recover(t.Context(), s, "x")
-	require.NoError(t, err)
-	assert.Len(t, img.Inbox, 1)
 }

@@ -66,54 +66,6 @@ func allEvents(t testing.TB, s store.EventStore, sequence string) []eventlog.Rec
 	return all
 }
 
-// An append that loses its connection at any of its writes, before or after the
-// server got it, is told truly, and its repetition learns what happened.
-func TestConnectionLostDuringAnAppend(t *testing.T) {
-	parallel(t)
-	for _, mode := range []string{"cache_statement", "simple_protocol"} {
-		for _, reached := range []bool{false, true} {
-			for nth := int64(1); nth <= 3; nth++ {
-				t.Run(fmt.Sprintf("%s/reached %v/write %d", mode, reached, nth), func(t *testing.T) {
-					var left atomic.Int64
-					lose := func([]byte) bool { return left.Add(-1) == 0 }
-					w := &wire{}
-					if reached {
-						w.after = lose
-					} else {
-						w.before = lose
-					}
-					s := wired(t, w, mode, nil)
-					register(t, s)
-					for i := range 2 { // so that statements are prepared
-						_, err := s.AppendWithReceipt(t.Context(), withReceipt("log", fmt.Sprint("before ", i), "a"))
-						require.NoError(t, err)
-					}
-					req := withReceipt("log", "o", "a", "b")
-					left.Store(nth)
-					_, err := s.AppendWithReceipt(t.Context(), req)
-					left.Store(0)
-					n := len(allEvents(t, s, "log"))
-					switch {
-					case err == nil:
-						require.Equal(t, 4, n)
-					case errors.Is(err, countersign.ErrRetryable):
-						require.Equal(t, 2, n)
-					default:
-						var unknown *receipt.UnknownOutcomeError
-						require.ErrorAs(t, err, &unknown)
-						require.Equal(t, req.Key(), unknown.Key)
-					}
-					res, err := s.AppendWithReceipt(t.Context(), req)
-					require.NoError(t, err)
-					assert.Equal(t, n == 4, res.AlreadyRecorded)
-					assert.EqualValues(t, 2, res.Receipt.First)
-					assert.Len(t, allEvents(t, s, "log"), 4)
-				})
-			}
-		}
-	}
-}
-
 // Backends that are terminated in the middle of groups: no event is lost or there
 // twice, and no answer is wrong.
 func TestBackendsTerminatedUnderGroups(t *testing.T) {

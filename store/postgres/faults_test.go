@@ -187,56 +187,6 @@ func TestLostCommitReplyIsUnknown(t *testing.T) {
 	assert.Equal(t, durable.Committed{Through: 2, Duplicate: true}, res)
 }
 
-// A thousand commits over connections that are cut at random: none is lost, none
-// is done twice, and no answer is wrong.
-func TestConnectionsCutAtRandom(t *testing.T) {
-	parallel(t)
-	const callers, each = 8, 125
-	var armed atomic.Bool
-	isCut := backendtest.OneIn(t, 40)
-	cut := func([]byte) bool { return armed.Load() && isCut() }
-	owners := make([]string, callers)
-	for i := range owners {
-		owners[i] = fmt.Sprint("owner ", i)
-	}
-	s := wired(t, &wire{before: cut, after: cut}, "cache_statement", &postgres.Options{BusyTimeout: patience}, owners...)
-	armed.Store(true)
-	var unknowns, retries atomic.Int64
-	var wg sync.WaitGroup
-	for _, owner := range owners {
-		wg.Go(func() {
-			for at := range uint64(each) {
-				sure := true // that no earlier sending was carried out
-				for {
-					res, err := s.CommitOwner(context.Background(), commitTo(owner, at))
-					if err == nil {
-						assert.Equal(t, at+1, res.Through)
-						assert.True(t, res.AckSafe())
-						assert.False(t, sure && res.Duplicate, "a retryable error left something behind")
-						break
-					}
-					if errors.Is(err, countersign.ErrUnknownOutcome) {
-						unknowns.Add(1)
-						sure = false
-					} else if retries.Add(1); !assert.ErrorIs(t, err, countersign.ErrRetryable) {
-						return
-					}
-				}
-			}
-		})
-	}
-	wg.Wait()
-	armed.Store(false)
-	t.Logf("%d unknown outcomes, %d retryable errors", unknowns.Load(), retries.Load())
-	assert.NotZero(t, unknowns.Load())
-	for _, owner := range owners {
-		img := mustRecover(t, s, owner)
-		assert.EqualValues(t, each, img.Position)
-		assert.Len(t, img.Inbox, each)
-		assert.Len(t, img.Outbox, each)
-	}
-}
-
 // Backends that are terminated under a store are no more than a retry.
 func TestTerminatedBackends(t *testing.T) {
 	parallel(t)

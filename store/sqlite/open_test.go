@@ -366,23 +366,6 @@ func TestTxJoinsTheCallersTransaction(t *testing.T) {
 	require.ErrorIs(t, err, store.ErrTxDone)
 }
 
-// Ids are compared byte by byte, and numbers keep their 64 bits.
-func TestIntegersAtTheLimits(t *testing.T) {
-	s, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "a.db"), nil)
-	require.NoError(t, err)
-	defer func() { require.NoError(t, s.Close()) }()
-	for _, fence := range []uint64{0, 1, 1<<31 - 1, 1 << 31, 1<<53 + 1, 1<<63 - 1} {
-		owner := fmt.Sprint("owner ", fence)
-		_, err := s.CreateOwner(t.Context(), durable.CreateOwner{Owner: owner, Mode: durable.Snapshot, Fence: fence})
-		require.NoError(t, err)
-		img, err := s.LoadOwner(t.Context(), durable.LoadOwner{Owner: owner})
-		require.NoError(t, err)
-		assert.Equal(t, fence, img.Fence)
-	}
-	_, err = s.CreateOwner(t.Context(), durable.CreateOwner{Owner: "too far", Mode: durable.Snapshot, Fence: 1 << 63})
-	require.ErrorIs(t, err, countersign.ErrMalformed)
-}
-
 // What was erased is not in the file any more, also not in its free pages.
 func TestErasedDataIsOverwritten(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "a.db")

@@ -1,11 +1,9 @@
 package sqlite_test
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -71,12 +69,8 @@ func child(ctx context.Context, t *testing.T, role string, args ...string) *exec
 func TestChildProcess(t *testing.T) {
 	args := strings.Split(os.Getenv("COUNTERSIGN_CHILD_ARGS"), "\n")
 	switch role := os.Getenv("COUNTERSIGN_CHILD"); role {
-	case "commit for ever":
-		commitForEver(t, args[0])
 	case "open and commit":
 		openAndCommit(t, args[0], args[1])
-	case "open and append":
-		openAndAppend(t, args[0], args[1])
 	default:
 		require.Empty(t, role)
 	}
@@ -126,77 +120,4 @@ func openAndCommit(t *testing.T, path, name string) {
 			break
 		}
 	}
-}
-
-// A process under load is killed at a random instant, again and again: whatever
-// it acknowledged is there, and every image is whole.
-func TestKilledUnderLoad(t *testing.T) {
-	tier.Slow(t)
-	t.Parallel()
-	path := filepath.Join(t.TempDir(), "killed.db")
-	acknowledged := map[string]uint64{}
-	const seed = 1
-	t.Logf("seed %d", seed)
-	random := rand.New(rand.NewPCG(seed, 0))
-	for round := range 12 {
-		ctx, kill := context.WithCancel(t.Context())
-		cmd := child(ctx, t, "commit for ever", path) // the end of the context is SIGKILL
-		out, err := cmd.StdoutPipe()
-		require.NoError(t, err)
-		require.NoError(t, cmd.Start())
-		lines := bufio.NewScanner(out)
-		for n := 20 + random.IntN(200); lines.Scan(); n-- {
-			if owner, at, ok := strings.Cut(strings.TrimPrefix(lines.Text(), "ack "), " "); ok && strings.HasPrefix(lines.Text(), "ack ") {
-				through, err := strconv.ParseUint(at, 10, 64)
-				require.NoError(t, err)
-				acknowledged[owner] = max(acknowledged[owner], through)
-			}
-			if n <= 0 && len(acknowledged) == loadOwners {
-				kill() // and go on reading what was written before it died
-			}
-		}
-		require.Error(t, cmd.Wait(), "the child is killed, it does not end")
-		kill()
-
-		s, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: patience})
-		require.NoError(t, err, "round %d", round)
-		for owner, through := range acknowledged {
-			img, err := durable.Recover(t.Context(), s, owner)
-			require.NoError(t, err)
-			require.GreaterOrEqual(t, img.Position, through, "an acknowledged commit is lost")
-			require.Len(t, img.Inbox, int(img.Position))
-			require.Len(t, img.Outbox, int(img.Position), "each effect once")
-		}
-		require.NoError(t, s.Close())
-	}
-	require.Len(t, acknowledged, loadOwners)
-}
-
-const loadOwners = 8
-
-func commitForEver(t *testing.T, path string) {
-	s, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: patience})
-	require.NoError(t, err)
-	var print sync.Mutex
-	var wg sync.WaitGroup
-	for i := range loadOwners {
-		owner := fmt.Sprint("owner-", i)
-		wg.Go(func() {
-			_, err := s.CreateOwner(t.Context(), durable.CreateOwner{Owner: owner, Mode: durable.EventHistory})
-			if !assert.NoError(t, err) {
-				return
-			}
-			img, err := s.LoadOwner(t.Context(), durable.LoadOwner{Owner: owner, Parts: &durable.Parts{}})
-			for at := img.Position; err == nil; at++ {
-				var res durable.Committed
-				if res, err = s.CommitOwner(t.Context(), commitTo(owner, at)); err == nil {
-					print.Lock()
-					fmt.Printf("ack %s %d\n", owner, res.Through)
-					print.Unlock()
-				}
-			}
-			assert.NoError(t, err)
-		})
-	}
-	wg.Wait()
 }

@@ -3,9 +3,7 @@
 package backendtest
 
 import (
-	"math/rand/v2"
 	"slices"
-	"sync"
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/tier"
@@ -72,20 +70,5 @@ func RunCases(t *testing.T, h storetest.Harness, names ...string) {
 	}
 	if len(groups) > 0 {
 		storetest.RunGroups(t, h, groups...)
-	}
-}
-
-// OneIn returns a function that reports true for one call in n, at random with a fixed seed. It is
-// safe for concurrent use.
-func OneIn(t testing.TB, n int) func() bool {
-	t.Helper()
-	const seed = 1
-	t.Logf("seed %d", seed)
-	random := rand.New(rand.NewPCG(seed, 0))
-	var mu sync.Mutex
-	return func() bool {
-		mu.Lock()
-		defer mu.Unlock()
-		return random.IntN(n) == 0
 	}
 }
