@@ -51,7 +51,7 @@ func callersClient(t cleaner, uri string, opts ...func(*options.ClientOptions)) 
 
 func TestConformance(t *testing.T) {
 	tier.Slow(t)
-	backendtest.RunOtherGroups(t, harness(serverDatabases(t)))
+	backendtest.RunDatabaseCases(t, harness(serverDatabases(t)))
 }
 
 func TestFixtures(t *testing.T) {
@@ -59,7 +59,7 @@ func TestFixtures(t *testing.T) {
 }
 
 func TestConcurrentConformance(t *testing.T) {
-	storetest.RunGroups(t, harness(serverDatabases(t)), backendtest.ConcurrentGroups...)
+	backendtest.RunConcurrentCases(t, harness(serverDatabases(t)))
 }
 
 // TestConformanceWithOutages runs on a server of its own, which it kills. That server has little to
@@ -71,10 +71,11 @@ func TestConformanceWithOutages(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, own.close()) })
 	h := harness(own)
+	h.Rounds = backendtest.Limit(8)
 	if own.kill != nil {
 		h.Kill = func(ctx context.Context, _ storetest.Backend) error { return own.kill(ctx) }
 	}
-	storetest.RunGroups(t, h, backendtest.OutageGroups...)
+	backendtest.RunOutages(t, h)
 }
 
 func harness(d *databases) storetest.Harness {
@@ -96,7 +97,7 @@ func harness(d *databases) storetest.Harness {
 		Wire:     true,
 		Faults:   true,
 		Parallel: true,
-		Rounds:   backendtest.Limit(5),
+		Rounds:   backendtest.Limit(3),
 	})
 }
 
@@ -173,7 +174,7 @@ func TestConformanceThroughTx(t *testing.T) {
 	d := serverDatabases(t)
 	backendtest.RunCases(t, withRows(storetest.Harness{
 		Parallel: true,
-		Rounds:   backendtest.Limit(5),
+		Rounds:   backendtest.Limit(2),
 		New: func(t storetest.T) storetest.Opener {
 			name := d.takeWithRows(t)
 			client := callersClient(t, d.uri)

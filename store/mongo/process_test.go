@@ -21,12 +21,11 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// TestCrashLadder kills a child process before each command that it sends and
-// before each reply that it reads, in turn.
+// TestCrashLadder kills a child process before the commands that it sends and the replies that it reads, in turn.
 func TestCrashLadder(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	storetest.CrashLadder(t, ladder(t))
+	storetest.CrashLadder(t, backendtest.SampleSteps(ladder(t), 3))
 }
 
 // TestCrashAppends kills child processes there at random.

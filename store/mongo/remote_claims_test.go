@@ -10,12 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestClaimsForRemoteWorkers(t *testing.T) {
-	tier.Slow(t)
-	t.Parallel()
-	testRemoteClaims(t, serverDatabases(t))
-}
-
 // In this layout, the row of a worker is in another partition than its jobs.
 func TestClaimsForRemoteWorkersInTheShardedLayout(t *testing.T) {
 	tier.Thorough(t)
@@ -28,11 +22,6 @@ func TestClaimsForRemoteWorkersInTheShardedLayout(t *testing.T) {
 		defer server.mu.Unlock()
 		server.all = append(server.all, d.all...) // to be dropped
 	})
-	testRemoteClaims(t, d)
-}
-
-func testRemoteClaims(t *testing.T, d *databases) {
-	t.Helper()
 	backendtest.RemoteClaims(t, func(t *testing.T) (servers [2]backendtest.JobStore) {
 		o := &mongo.Options{Database: d.take(t), BusyTimeout: patience, Clock: countersign.SystemClock{}}
 		for i := range servers {

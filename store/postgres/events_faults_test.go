@@ -290,7 +290,7 @@ func countTo(n int) []int {
 func TestBodiesAppendInOppositeOrders(t *testing.T) {
 	tier.Slow(t)
 	parallel(t)
-	const rounds = 40
+	rounds := backendtest.Limit(15)
 	sequences := []string{"a", "b", "c", "d"}
 	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience}, "owner")
 	register(t, s)
@@ -348,7 +348,7 @@ func TestNamespaceDroppedUnderAppends(t *testing.T) {
 		})
 	}
 	var dropped eventlog.Dropped
-	for range 30 {
+	for range backendtest.Limit(10) {
 		one, err := s.DropNamespace(t.Context(), shop)
 		require.NoError(t, err)
 		assert.Equal(t, one.Events, one.Receipts)

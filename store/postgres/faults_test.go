@@ -97,60 +97,59 @@ func mustRecover(t *testing.T, s durable.Store, owner string) durable.Image {
 // A commit that loses its connection at any of its writes, before or after the
 // server got it, is told truly, and its repetition learns what happened.
 func TestConnectionLostDuringACommit(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for _, mode := range []string{"cache_statement", "simple_protocol"} {
-		for _, reached := range []bool{false, true} {
+		var before, after atomic.Int64 // the writes that are left until the loss
+		s := wired(t, &wire{
+			before: func([]byte) bool { return before.Add(-1) == 0 },
+			after:  func([]byte) bool { return after.Add(-1) == 0 },
+		}, mode, nil, "first")
+		for side, left := range map[string]*atomic.Int64{"before": &before, "after": &after} {
 			for nth := int64(1); nth <= 3; nth++ {
 				for _, assumed := range []bool{true, false} {
-					t.Run(fmt.Sprintf("%s/reached %v/write %d/assumed %v", mode, reached, nth, assumed), func(t *testing.T) {
-						var left atomic.Int64
-						lose := func([]byte) bool { return left.Add(-1) == 0 }
-						w := &wire{}
-						if reached {
-							w.after = lose
-						} else {
-							w.before = lose
-						}
-						s := wired(t, w, mode, nil, "a")
-						at := uint64(0)
-						for range 2 { // so that statements are prepared
-							_, err := s.CommitOwner(t.Context(), commitTo("a", at))
-							require.NoError(t, err)
-							at++
-						}
-						if !assumed { // an effect that is known already: it takes a reading
-							known := commitTo("a", at)
-							known.Effects = commitTo("a", 0).Effects
-							_, err := s.CommitOwner(t.Context(), known)
-							require.NoError(t, err)
-							at++
-						}
-						c := commitTo("a", at)
-						if !assumed {
-							c.Effects = commitTo("a", 0).Effects
-						}
-						left.Store(nth)
-						_, err := s.CommitOwner(t.Context(), c)
-						left.Store(0)
-						if err != nil {
-							require.True(t, errors.Is(err, countersign.ErrUnknownOutcome) != errors.Is(err, countersign.ErrRetryable), "%v", err)
-						}
-						img := mustRecover(t, s, "a")
-						if err == nil {
-							require.Equal(t, at+1, img.Position)
-						}
-						if errors.Is(err, countersign.ErrRetryable) {
-							require.Equal(t, at, img.Position)
-						}
-						res, err := s.CommitOwner(t.Context(), c)
-						require.NoError(t, err)
-						assert.Equal(t, durable.Committed{Through: at + 1, Duplicate: img.Position == at+1}, res)
-						assert.EqualValues(t, at+1, mustRecover(t, s, "a").Position)
+					t.Run(fmt.Sprintf("%s/%s write %d/assumed %v", mode, side, nth, assumed), func(t *testing.T) {
+						loseCommit(t, s, assumed, left, nth)
 					})
 				}
 			}
 		}
 	}
+}
+
+// loseCommit commits to a new owner, and sets left so that the nth write loses its connection.
+func loseCommit(t *testing.T, s *postgres.Store, assumed bool, left *atomic.Int64, nth int64) {
+	owner := t.Name()
+	_, err := s.CreateOwner(t.Context(), durable.CreateOwner{Owner: owner, Mode: durable.EventHistory})
+	require.NoError(t, err)
+	commitAt := func(at uint64) durable.Commit {
+		c := commitTo(owner, at)
+		if !assumed && at >= 2 { // an effect that is known already takes a read
+			c.Effects = commitTo(owner, 0).Effects
+		}
+		return c
+	}
+	const at = uint64(3)
+	for earlier := range at { // so that statements are prepared
+		require.NoError(t, errorOf(s.CommitOwner(t.Context(), commitAt(earlier))))
+	}
+	left.Store(nth)
+	_, err = s.CommitOwner(t.Context(), commitAt(at))
+	left.Store(0)
+	if err != nil {
+		require.True(t, errors.Is(err, countersign.ErrUnknownOutcome) != errors.Is(err, countersign.ErrRetryable), "%v", err)
+	}
+	img := mustRecover(t, s, owner)
+	if err == nil {
+		require.Equal(t, at+1, img.Position)
+	}
+	if errors.Is(err, countersign.ErrRetryable) {
+		require.Equal(t, at, img.Position)
+	}
+	res, err := s.CommitOwner(t.Context(), commitAt(at))
+	require.NoError(t, err)
+	assert.Equal(t, durable.Committed{Through: at + 1, Duplicate: img.Position == at+1}, res)
+	assert.Equal(t, at+1, mustRecover(t, s, owner).Position)
 }
 
 // A COMMIT whose reply is lost is an unknown outcome, in a commit as in a
@@ -651,7 +650,7 @@ func TestOldSnapshotOfACallersTransaction(t *testing.T) {
 func TestBodiesInOppositeOrders(t *testing.T) {
 	tier.Slow(t)
 	parallel(t)
-	const rounds = 200
+	rounds := backendtest.Limit(20)
 	owners := strings.Split("abcdefgh", "")
 	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience}, owners...)
 	var wg sync.WaitGroup

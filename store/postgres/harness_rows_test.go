@@ -86,21 +86,25 @@ func killSession(ctx context.Context, b storetest.Backend, tx store.Backend) err
 func TestConformanceOnSQL(t *testing.T) {
 	tier.Slow(t)
 	server := serverDSN(t)
+	sample := []string{
+		backendtest.RowsInOnceIn, "rows/stay_whole_if_the_server_ends_a_transaction",
+		"rows/follow_failed_and_unknown_commits", "rows/are_not_written_after_the_end",
+	}
 	t.Run("OpenDB", func(t *testing.T) {
 		h := harnessOnSQL(server, func(s *postgres.Store, _ sqldriver.Connector) storetest.Backend {
 			return storeOnSQL{s, postgres.OpenDB(s.Pool())}
 		})
-		storetest.RunGroups(t, h, "rows")
+		backendtest.RunSample(t, h, sample...)
 	})
 	t.Run("pgx", func(t *testing.T) {
 		h := harnessOnSQL(server, func(s *postgres.Store, c sqldriver.Connector) storetest.Backend { return storeOnSQL{s, sql.OpenDB(c)} })
-		storetest.RunGroups(t, h, "rows")
+		backendtest.RunSample(t, h, sample...)
 	})
 	t.Run("another driver", func(t *testing.T) {
 		h := harnessOnSQL(server, func(s *postgres.Store, c sqldriver.Connector) storetest.Backend {
 			return storeOnSQL{s, sql.OpenDB(hidingConnector{c})}
 		})
-		storetest.RunGroups(t, h, "rows")
+		backendtest.RunSample(t, h, sample...)
 	})
 	t.Run("the caller's", func(t *testing.T) {
 		h := harnessOnSQL(server, func(s *postgres.Store, c sqldriver.Connector) storetest.Backend {

@@ -7,8 +7,6 @@ import (
 	"math/rand/v2"
 	"net/url"
 	"os"
-	"path"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -327,7 +325,7 @@ func openThrough(ctx context.Context, dsn string, o storetest.OpenOptions) (*own
 
 func TestConformance(t *testing.T) {
 	tier.Slow(t)
-	backendtest.RunOtherGroups(t, harness(serverDSN(t), backendtest.Limit(8), nil))
+	backendtest.RunDatabaseCases(t, harness(serverDSN(t), backendtest.Limit(5), nil))
 }
 
 func TestFixtures(t *testing.T) {
@@ -335,7 +333,7 @@ func TestFixtures(t *testing.T) {
 }
 
 func TestConcurrentConformance(t *testing.T) {
-	storetest.RunGroups(t, harness(serverDSN(t), backendtest.Limit(8), nil), backendtest.ConcurrentGroups...)
+	backendtest.RunConcurrentCases(t, harness(serverDSN(t), backendtest.Limit(8), nil))
 }
 
 // TestConformanceWithOutages runs on a server of its own, which it kills. That server has little to
@@ -354,7 +352,7 @@ func TestConformanceWithOutages(t *testing.T) {
 			delete(databases.free, server)
 		})
 	}
-	storetest.RunGroups(t, h, backendtest.OutageGroups...)
+	backendtest.RunOutages(t, h)
 }
 
 // TestDriver checks what the engine needs of the database, in each of pgx's modes.
@@ -364,14 +362,9 @@ func TestDriver(t *testing.T) {
 	server := serverDSN(t)
 	for _, mode := range modes {
 		t.Run(mode, func(t *testing.T) {
-			if !strings.HasPrefix(mode, "cache_") {
-				tier.Thorough(t)
-			}
 			storetest.RunDriver(t, func(t *testing.T) storetest.OpenDriver {
-				// These cases are costly, and the others send every type of value in each mode.
-				isBulky := slices.Contains([]string{"large_values_are_kept", "longest_keys_are_kept", "calls_take_many_rows"}, path.Base(t.Name()))
-				if isBulky && mode != modes[0] {
-					tier.Thorough(t)
+				if mode != modes[0] { // a mode changes how values and batches are sent
+					backendtest.SampleDriverCases(t, "bytes_are_compared_byte_by_byte", "guess_is_checked")
 				}
 				dsn := inMode(suiteDatabase(t, server), mode)
 				return func(ctx context.Context) (driver.Driver, error) {
@@ -401,7 +394,7 @@ func TestConformanceThroughTx(t *testing.T) {
 }
 
 func throughTx(server string, begin beginner) storetest.Harness {
-	return storetest.Harness{Parallel: true, Rounds: backendtest.Limit(5), New: func(t storetest.T) storetest.Opener {
+	return storetest.Harness{Parallel: true, Rounds: backendtest.Limit(2), New: func(t storetest.T) storetest.Opener {
 		dsn := rowsDatabase(t, server)
 		return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
 			s, err := openAt(ctx, dsn, o.Clock)

@@ -76,7 +76,10 @@ func TestConformanceThroughPgBouncer(t *testing.T) {
 		mode = "cache_statement"
 	}
 	h := harness(serverDSN(t), 3, func(dsn string) string { return inMode(pooled(t, dsn), mode) })
-	backendtest.RunCases(t, h, "random", "concurrency", "transactions", "once", "events", "limits/racing_claims_share_the_places")
+	backendtest.RunSample(t, h, backendtest.RandomTransactions, "concurrency/claims_are_linearizable",
+		"transactions/say_what_became_of_their_commit", "once/concurrent_deliveries_get_one_answer",
+		"events/wake_those_who_wait")
+	backendtest.RunCases(t, h, "limits/racing_claims_share_the_places")
 }
 
 func TestPgBouncerKeepsTheGuardOfHandlers(t *testing.T) {

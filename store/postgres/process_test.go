@@ -4,18 +4,18 @@ import (
 	"context"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/storetest"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// TestCrashLadder kills a child process at every read and write of its work in
-// turn.
+// TestCrashLadder kills a child process at the reads and writes of its work in turn.
 func TestCrashLadder(t *testing.T) {
 	tier.Slow(t)
 	parallel(t)
-	storetest.CrashLadder(t, ladder(t))
+	storetest.CrashLadder(t, backendtest.SampleSteps(ladder(t), 5))
 }
 
 // TestCrashAppends kills child processes there at random.
@@ -29,7 +29,8 @@ func TestCrashAppends(t *testing.T) {
 func ladder(t *testing.T) storetest.Ladder {
 	server := serverDSN(t)
 	return storetest.Ladder{
-		New: func(t storetest.T) string { return suiteDatabase(t, server) },
+		Effects: backendtest.Limit(400),
+		New:     func(t storetest.T) string { return suiteDatabase(t, server) },
 		Open: func(ctx context.Context, location string, step func()) (storetest.Backend, error) {
 			if err := awaitAlone(location); err != nil {
 				return nil, err

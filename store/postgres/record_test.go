@@ -112,7 +112,7 @@ func TestRecordNoticesAnOutdatedCache(t *testing.T) {
 }
 
 func TestPgBouncerAndAnOutdatedCache(t *testing.T) {
-	tier.Slow(t)
+	tier.Thorough(t)
 	testOutdatedCache(t, pooledDatabase)
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -378,7 +377,7 @@ func TestFailureInACallersTransactionLeavesNoHalfAppend(t *testing.T) {
 // and after a while by one of another store on the file.
 func TestWaitersAreWoken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		path := filepath.Join(t.TempDir(), "woken.db")
+		path := migratedFile(t)
 		open := func() *sqlite.Store {
 			s, err := sqlite.Open(t.Context(), path, nil)
 			require.NoError(t, err)
@@ -449,7 +448,7 @@ func TestLastNumberOfASequence(t *testing.T) {
 // A store for reading reads the event log and writes nothing of it; a closed one
 // does neither.
 func TestEventsOfReadOnlyAndClosedStores(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "events.db")
+	path := migratedFile(t)
 	s, err := sqlite.Open(t.Context(), path, nil)
 	require.NoError(t, err)
 	_, err = s.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "noted", Schema: []byte("true")}}})

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"sync"
@@ -202,7 +201,7 @@ func TestGroupSharesOneTransaction(t *testing.T) {
 
 // A request that the database refuses fails alone, and leaves no trace.
 func TestFailingRequestIsWrittenApartFromItsNeighbours(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "a.db")
+	path := migratedFile(t)
 	s, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.Close() })
@@ -412,7 +411,7 @@ func TestBusyFile(t *testing.T) {
 
 // What is wrong with the database refuses no request: once it is mended, the same request succeeds.
 func TestStateOfTheDatabaseRefusesNothing(t *testing.T) {
-	s, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "a.db"), nil)
+	s, err := sqlite.Open(t.Context(), migratedFile(t), nil)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.Close()) }()
 	create := durable.CreateOwner{Owner: "a", Mode: durable.Snapshot}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"log"
 	"log/slog"
-	"path/filepath"
 	"testing"
 
 	"github.com/countersign/countersign/occurrence"
@@ -21,7 +20,7 @@ func TestFirstWorkInCallersTransactionLogsNothing(t *testing.T) {
 	defer log.SetOutput(log.Writer())
 	defer slog.SetDefault(slog.Default())
 	slog.SetDefault(slog.New(slog.NewTextHandler(&logged, nil)))
-	s, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "shop.db"), nil)
+	s, err := sqlite.Open(t.Context(), migratedFile(t), nil)
 	require.NoError(t, err)
 	defer s.Close()
 

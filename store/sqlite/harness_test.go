@@ -25,7 +25,7 @@ import (
 
 func TestConformance(t *testing.T) {
 	tier.Slow(t)
-	backendtest.RunOtherGroups(t, harness())
+	backendtest.RunDatabaseCases(t, harness())
 }
 
 func TestFixtures(t *testing.T) {
@@ -33,7 +33,7 @@ func TestFixtures(t *testing.T) {
 }
 
 func TestConcurrentConformance(t *testing.T) {
-	storetest.RunGroups(t, harness(), backendtest.ConcurrentGroups...)
+	backendtest.RunConcurrentCases(t, harness())
 }
 
 func harness() storetest.Harness {
@@ -50,7 +50,7 @@ func harness() storetest.Harness {
 		},
 		Faults:   true,
 		Parallel: true,
-		Rounds:   backendtest.Limit(10),
+		Rounds:   backendtest.Limit(3),
 	}, sqlOf)
 }
 
@@ -64,7 +64,7 @@ func TestConformanceThroughTx(t *testing.T) {
 	tier.Slow(t)
 	h := backendtest.WithSQLiteRows(storetest.Harness{
 		Parallel: true,
-		Rounds:   backendtest.Limit(10),
+		Rounds:   backendtest.Limit(2),
 		New: func(t storetest.T) storetest.Opener {
 			path := migratedFile(t)
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
@@ -177,6 +177,10 @@ func TestDriverOnALimitedPool(t *testing.T) { runDriverCases(t, 3) }
 func runDriverCases(t *testing.T, maxConnections int) {
 	tier.Slow(t)
 	storetest.RunDriver(t, func(t *testing.T) storetest.OpenDriver {
+		if maxConnections > 0 {
+			backendtest.SampleDriverCases(t, "queries_follow_their_options", "reads_of_one_call_stay_apart",
+				"memory_is_not_shared", "contexts_are_checked", "only_commits_are_seen", "reads_are_one_state")
+		}
 		path := migratedFile(t)
 		return func(ctx context.Context) (driver.Driver, error) {
 			s, err := sqlite.Open(ctx, path, &sqlite.Options{BusyTimeout: patience})

@@ -368,7 +368,7 @@ func TestTxJoinsTheCallersTransaction(t *testing.T) {
 
 // What was erased is not in the file any more, also not in its free pages.
 func TestErasedDataIsOverwritten(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "a.db")
+	file := migratedFile(t)
 	s, err := sqlite.Open(t.Context(), file, nil)
 	require.NoError(t, err)
 	keys := map[string][]byte{}
@@ -397,7 +397,7 @@ func TestErasedDataIsOverwritten(t *testing.T) {
 
 // Every connection of the store's own pool has the pragmas, not only the first.
 func TestPragmasOnEveryConnection(t *testing.T) {
-	s, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "a.db"), nil)
+	s, err := sqlite.Open(t.Context(), migratedFile(t), nil)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.Close()) }()
 	for range 5 {

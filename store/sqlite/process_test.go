@@ -14,6 +14,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/countersign/countersign/storetest"
@@ -21,11 +22,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestCrashLadder kills a child process at every statement of its work in turn.
+// TestCrashLadder kills a child process at the statements of its work in turn.
 func TestCrashLadder(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	storetest.CrashLadder(t, ladder(t))
+	storetest.CrashLadder(t, backendtest.SampleSteps(ladder(t), 7))
 }
 
 // TestCrashAppends kills child processes at random statements.
@@ -38,7 +39,8 @@ func TestCrashAppends(t *testing.T) {
 // ladder reaches a file, and steps around each statement.
 func ladder(t *testing.T) storetest.Ladder {
 	return storetest.Ladder{
-		New: migratedFile,
+		Effects: backendtest.Limit(400),
+		New:     migratedFile,
 		Open: func(ctx context.Context, path string, step func()) (storetest.Backend, error) {
 			made, err := sqlite.Open(ctx, path, &sqlite.Options{BusyTimeout: patience})
 			if err != nil {

@@ -2,7 +2,6 @@ package sqlite_test
 
 import (
 	"context"
-	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,7 +16,7 @@ import (
 // does, and the next event of another source is handled.
 func TestSlowTransactionalHandlerFailsBeforeItsLeaseEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "db"), nil)
+		db, err := sqlite.Open(t.Context(), migratedFile(t), nil)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, db.Close()) }()
 		log := eventlog.Log(countersign.Namespace{EventStore: "shop", Name: "eu"})

@@ -2,7 +2,6 @@ package sqlite_test
 
 import (
 	"fmt"
-	"path/filepath"
 	"testing"
 
 	"github.com/countersign/countersign"
@@ -18,7 +17,7 @@ import (
 func TestPageOfManyTriggers(t *testing.T) {
 	tier.Slow(t)
 	const total = 700
-	db, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "shop.db"), nil)
+	db, err := sqlite.Open(t.Context(), migratedFile(t), nil)
 	require.NoError(t, err)
 	defer db.Close()
 	scope := countersign.Application("shop")

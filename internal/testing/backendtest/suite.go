@@ -3,7 +3,12 @@
 package backendtest
 
 import (
+	"context"
+	"path"
 	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/tier"
@@ -16,13 +21,6 @@ var Features = []rules.Feature{rules.KeysUntilEnded, rules.ClosingGivenUp}
 
 // FixtureGroup has the JSON fixtures of package conformance, which make test runs on each database.
 const FixtureGroup = "fixtures"
-
-// OutageGroups are the groups whose cases cut connections or kill the server.
-var OutageGroups = []string{"wire", "kill"}
-
-// ConcurrentGroups have a test of their own, which make test runs, and CI under the race detector. That
-// test must not be parallel: one case counts the goroutines of the process.
-var ConcurrentGroups = []string{"concurrency", "transactions", "once", "handle"}
 
 // RandomTransactions is the case that sends all kinds of requests inside of transactions.
 const RandomTransactions = "random/transactions_follow_the_contract"
@@ -41,34 +39,76 @@ func Limit(n int) int {
 	return n
 }
 
-// RunOtherGroups runs all groups but [FixtureGroup], [OutageGroups] and [ConcurrentGroups].
-func RunOtherGroups(t *testing.T, h storetest.Harness) {
-	t.Helper()
-	withOwnTest := slices.Concat([]string{FixtureGroup}, OutageGroups, ConcurrentGroups)
-	var groups []string
-	for _, c := range storetest.Cases() {
-		if !slices.Contains(withOwnTest, c.Group) {
-			groups = append(groups, c.Group)
-		}
-	}
-	storetest.RunGroups(t, h, groups...)
-}
-
-// RunCases runs groups, and cases given as group/name. An unknown name fails the test. Each backend runs the whole suite once, so
-// a test of another way to open it names only what that way can affect.
+// RunCases runs groups, and cases given as group/name. An unknown name fails the test. A test of another way to open a
+// backend names only what that way can affect.
+//
+// The named cases run first, and several at a time if the harness allows it. So name a case that must run alone only by
+// its group.
 func RunCases(t *testing.T, h storetest.Harness, names ...string) {
 	t.Helper()
+	slots := make(chan struct{}, 1)
+	if h.Parallel {
+		slots = make(chan struct{}, 4)
+	}
 	cases := storetest.Cases()
 	var groups []string
+	var running sync.WaitGroup
 	for _, name := range names {
 		at := slices.IndexFunc(cases, func(c storetest.Case) bool { return c.String() == name })
 		if at < 0 {
 			groups = append(groups, name)
 			continue
 		}
-		t.Run(name, func(t *testing.T) { cases[at].Run(t, h) })
+		slots <- struct{}{}
+		running.Go(func() {
+			defer func() { <-slots }()
+			t.Run(name, func(t *testing.T) { cases[at].Run(t, h) })
+		})
 	}
+	running.Wait()
 	if len(groups) > 0 {
 		storetest.RunGroups(t, h, groups...)
 	}
+}
+
+// RunSample runs a sample like [RunCases]. Under make thorough, it runs the whole group of each case.
+func RunSample(t *testing.T, h storetest.Harness, sample ...string) {
+	t.Helper()
+	if !tier.IsThorough() {
+		RunCases(t, h, sample...)
+		return
+	}
+	var groups []string
+	for _, name := range sample {
+		group, _, _ := strings.Cut(name, "/")
+		groups = append(groups, group)
+	}
+	storetest.RunGroups(t, h, groups...)
+}
+
+// SampleDriverCases skips a case of [storetest.RunDriver] that it does not name, except under make thorough. Call it
+// first in the function that returns the case's database.
+func SampleDriverCases(t *testing.T, names ...string) {
+	t.Helper()
+	if !slices.Contains(names, path.Base(t.Name())) {
+		tier.Thorough(t)
+	}
+}
+
+// SampleSteps returns a ladder for [storetest.CrashLadder] that counts one step in n, or each step under make thorough.
+// Choose an odd n, so that kills come both before and after an operation.
+func SampleSteps(l storetest.Ladder, n int64) storetest.Ladder {
+	if tier.IsThorough() {
+		return l
+	}
+	open := l.Open
+	l.Open = func(ctx context.Context, location string, step func()) (storetest.Backend, error) {
+		var steps atomic.Int64
+		return open(ctx, location, func() {
+			if steps.Add(1)%n == 0 {
+				step()
+			}
+		})
+	}
+	return l
 }
