@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -93,6 +94,7 @@ func (p *simulatedPool) load(t *testing.T, multiple float64, timeout time.Durati
 }
 
 func TestAdmissionKeepsTheThroughputOfABurst(t *testing.T) {
+	tier.Slow(t)
 	for name, pool := range map[string]struct {
 		size      int
 		roundTrip time.Duration

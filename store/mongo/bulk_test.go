@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
@@ -15,6 +16,7 @@ import (
 // The server takes 16 MiB in one command. The test is not parallel: under the race detector it touches a gigabyte of
 // memory, and beside other tests that can take longer than the store waits for a reply.
 func TestWritesThatExceedOneCommand(t *testing.T) {
+	tier.Slow(t)
 	s := made(t, nil, nil)
 	const answers = 17<<20/once.MaxAnswerBytes + 1
 	answer := bytes.Repeat([]byte("1"), once.MaxAnswerBytes)

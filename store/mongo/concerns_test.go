@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
@@ -88,6 +89,7 @@ func level(command bson.Raw, concern, key string) string {
 // Whatever a client's own concerns are, the store commits to a majority, reads
 // snapshots, and asks the primary.
 func TestConcernsAreTheStoresOwn(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	var seen commands
 	s := made(t, nil, func(o *options.ClientOptions) { weak(o); seen.monitor(o) }, "a")
@@ -224,6 +226,7 @@ func everyEvent(t *testing.T, s *mongo.Store) {
 
 // A connection string with weak concerns opens a store that has strong ones.
 func TestWeakConnectionString(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	uri := server(t)
 	for _, weakness := range []string{"w=0", "w=1", "readPreference=secondary", "readConcernLevel=local", "retryWrites=false", "w=0&readPreference=secondary&readConcernLevel=local"} {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -17,6 +18,7 @@ import (
 
 // After a wrong assumption, the handler's next request that reads fails.
 func TestPanicAfterAWrongAssumptionDoesNotCount(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := made(t, nil, nil)
 	warmUp(t, s)
@@ -36,6 +38,7 @@ func TestPanicAfterAWrongAssumptionDoesNotCount(t *testing.T) {
 
 // Only a read would correct the cache, and the second run makes none if it skips its record.
 func TestChangedKindRepeatsOnlyOneHandler(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := made(t, nil, nil)
 	warmUp(t, s)
@@ -54,6 +57,7 @@ func TestChangedKindRepeatsOnlyOneHandler(t *testing.T) {
 
 // The failed write ends the transaction, so nobody can check what the job has assumed.
 func TestViolationAfterADeferredJobRunsOnce(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := made(t, withoutNotices, nil)
 	own := ownCollection(t, s.Database())
@@ -76,6 +80,7 @@ func TestViolationAfterADeferredJobRunsOnce(t *testing.T) {
 
 // A late reply sets a process's idea of the server's time back. So outside a handler, a job's number must come from a read.
 func TestJobsOfTwoProcessesKeepTheirOrder(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	late := made(t, nil, func(o *options.ClientOptions) {
 		o.SetMonitor(&event.CommandMonitor{Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) {

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/mongo"
@@ -20,6 +21,7 @@ import (
 
 // An attempt that reads before it locks needs a longer gap than busy writers leave.
 func TestSettlementTriesOnlyTheLockWhileItsOwnerIsHeld(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	for name, settle := range map[string]func(context.Context, *mongo.Store, relay.SettleEffects) error{
 		"of a relay": func(ctx context.Context, s *mongo.Store, req relay.SettleEffects) error {
@@ -57,6 +59,7 @@ func TestSettlementTriesOnlyTheLockWhileItsOwnerIsHeld(t *testing.T) {
 
 // Claims lock a limit all the time, so an attempt that reads first would hardly ever get it.
 func TestChangesTryOnlyTheLockWhileTheirLimitIsHeld(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	options := occurrence.LimitOptions{Concurrency: 1, PerKey: true}
 	endpoint := occurrence.NewLimit("endpoint", options)

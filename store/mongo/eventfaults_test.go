@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
@@ -60,6 +61,7 @@ func TestAppendThatAlwaysConflictsIsBusy(t *testing.T) {
 // An append whose commit is not answered is unknown. With a receipt it is repeated as
 // it is; without one, the error says where to look.
 func TestUnknownCommitOfAnAppend(t *testing.T) {
+	tier.Slow(t)
 	s := made(t, withoutNotices, nil)
 	registered(t, s)
 	_, err := s.AppendEvents(t.Context(), appendOf(placed("a")))
@@ -138,6 +140,7 @@ func TestUnknownCommitOfAnAppend(t *testing.T) {
 // A caller that goes while its append is on its way learns an unknown outcome, and
 // its group is finished without it.
 func TestCallerGoesDuringTheAppend(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	var armed atomic.Bool
 	ctx, cancel := context.WithCancel(t.Context())

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
@@ -67,6 +68,7 @@ func numbers(t testing.TB, s eventlog.Store) []uint64 {
 
 // A usual append with its receipt is three round trips.
 func TestUsualAppendIsThreeRoundTrips(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	var seen commands
 	s := made(t, nil, seen.monitor)
@@ -87,6 +89,7 @@ func TestUsualAppendIsThreeRoundTrips(t *testing.T) {
 
 // Appends of several callers to one sequence are carried out together.
 func TestAppendsAreCombined(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	const callers = 16
 	var armed atomic.Bool
@@ -120,6 +123,7 @@ func TestAppendsAreCombined(t *testing.T) {
 // Two sequences race for one receipt: both callers learn of one winner, and one
 // event is there.
 func TestTwoSequencesRaceForOneReceipt(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	uri := server(t)
 	name := serverDatabases(t).take(t)
@@ -204,6 +208,7 @@ func TestTxJoinsEvents(t *testing.T) {
 // Also what writes nothing is locked by a transaction that may rest something on it:
 // here, that nothing has been appended.
 func TestVerdictInATransactionHolds(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	for _, exists := range []bool{false, true} {
 		s := made(t, &mongo.Options{BusyTimeout: patience}, nil)

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	rowdriver "github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/mongo"
@@ -96,6 +97,7 @@ var transientError = bson.D{
 // A commit whose reply is lost is settled by repeating commitTransaction, and
 // unknown only if no reply comes at all. Its repetition learns what happened.
 func TestLostCommitReply(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	for _, carriedOut := range []bool{false, true} {
 		for _, lost := range []int64{1, 3, 1000} {
@@ -156,6 +158,7 @@ func withUnknownCommits(t *testing.T, s *mongo.Store, call func() error) error {
 // What a commit of unknown result leaves on the server is settled and given back,
 // so the owner is not locked against the repetition of the request.
 func TestUnknownCommitIsSettledLater(t *testing.T) {
+	tier.Slow(t)
 	s := made(t, withoutNotices, nil, "a")
 	fail(t, s, times(8), unanswered)
 	_, err := s.CommitOwner(t.Context(), commitTo("a", 0))
@@ -168,6 +171,7 @@ func TestUnknownCommitIsSettledLater(t *testing.T) {
 
 // Close does not wait for a server that never says what became of a commit.
 func TestCloseEndsTheSettling(t *testing.T) {
+	tier.Slow(t)
 	s := made(t, &mongo.Options{BusyTimeout: patience}, func(*options.ClientOptions) {}, "a")
 	fail(t, s, "alwaysOn", unanswered)
 	_, err := s.CommitOwner(t.Context(), commitTo("a", 0))
@@ -250,6 +254,7 @@ func TestTransientErrorRepeatsTheWholeTransaction(t *testing.T) {
 // A transaction that can't succeed ends with its caller's context, or with the
 // busy timeout.
 func TestPermanentTransientErrorEnds(t *testing.T) {
+	tier.Slow(t)
 	for _, through := range []string{"the store", "a transaction"} {
 		t.Run(through, func(t *testing.T) {
 			s := made(t, nil, nil, "a")
@@ -312,6 +317,7 @@ func TestContextEndedDuringTheCommit(t *testing.T) {
 
 // A record that contradicts the owner's row is never taken for a duplicate.
 func TestNewRowThatExists(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := made(t, nil, nil, "a")
 	rows := s.Database().Collection("countersign_rows")

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
@@ -74,6 +75,7 @@ func (s unfencedStore) requireRefusal(client *driver.Client, parts ...string) {
 }
 
 func TestMigrationRefusesTheLeftoversOfAnEarlierOne(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s, backup := newUnfencedStore(t, "1"), newUnfencedStore(t, "2")
 	require.True(t, s.hasAnswered("1"))
@@ -93,6 +95,7 @@ func TestMigrationRefusesTheLeftoversOfAnEarlierOne(t *testing.T) {
 }
 
 func TestMigrationMergesARealStray(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := newUnfencedStore(t, "1")
 	s.replace("countersign_rows_8", s, "countersign_rows")
@@ -102,6 +105,7 @@ func TestMigrationMergesARealStray(t *testing.T) {
 }
 
 func TestMigrationWithTheStrictStableAPINamesTheCommand(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := newUnfencedStore(t, "1")
 	s.requireRefusal(callersClient(t, server(t), func(o *options.ClientOptions) {

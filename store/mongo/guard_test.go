@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
@@ -30,6 +31,7 @@ func countDocuments(t *testing.T, c *driver.Collection, filter bson.M) int {
 }
 
 func TestHandlerThatEndsItsTransactionWritesNothing(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := made(t, nil, nil)
 	own := ownCollection(t, s.Database())

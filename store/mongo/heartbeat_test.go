@@ -188,6 +188,7 @@ func TestListOfSessionsExistsOnlyWithTheHeartbeat(t *testing.T) {
 }
 
 func TestRefusedHeartbeatIsLoggedOnce(t *testing.T) {
+	tier.Slow(t)
 	var log strings.Builder
 	defer slog.SetDefault(slog.Default())
 	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))
@@ -207,6 +208,7 @@ func TestRefusedHeartbeatIsLoggedOnce(t *testing.T) {
 }
 
 func TestStrictStableAPIIsNamedInTheWarning(t *testing.T) {
+	tier.Slow(t)
 	var log strings.Builder
 	defer slog.SetDefault(slog.Default())
 	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
@@ -188,6 +189,7 @@ func TestProbesConflictWithNobody(t *testing.T) {
 }
 
 func TestLocksAreNotHeldBack(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := made(t, nil, nil, "a")
 	other := impatient(t, s)

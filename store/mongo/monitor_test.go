@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
@@ -119,6 +120,7 @@ var deliveries = map[string]delivery{
 }
 
 func TestNoAnswerCommitsWithoutItsWrites(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	var losesRequest, losesReply atomic.Bool
 	loseIf := func(loses *atomic.Bool) func([]byte) error {

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/stretchr/testify/assert"
 )
 
@@ -176,6 +177,7 @@ func (s *simulatedServer) arrive(perSecond float64, length time.Duration, reques
 }
 
 func TestClientsThatGiveUpGetAnswersInABurst(t *testing.T) {
+	tier.Slow(t)
 	const capacity = 50.0 // four commands at a time, of 20 ms each, and four in a transaction
 	for name, clients := range map[string]func(*simulatedServer, time.Duration) func(){
 		"cancelled": (*simulatedServer).cancelledAfter,

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
@@ -61,6 +62,7 @@ func TestDatabaseOfTheConnectionString(t *testing.T) {
 // Eight clients open one empty database at once, and each commits to an owner of
 // its own.
 func TestManyClientsOpenOneEmptyDatabase(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	uri := server(t)
 	name := freshDatabase(t)

@@ -82,6 +82,7 @@ func (r *rivalry) beforeFirst(t *testing.T, command string, f func()) {
 }
 
 func TestTicketsKeepTheOrderOfJobs(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	r := newRivalry(t)
 	r.record(t, 60, nil)
@@ -92,6 +93,7 @@ func TestTicketsKeepTheOrderOfJobs(t *testing.T) {
 }
 
 func TestRivalsTakeDifferentJobsAtTheSameTime(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	r := newRivalry(t)
 	r.record(t, 9, nil)
@@ -123,6 +125,7 @@ func pauseRequest(isPaused bool) occurrence.ConfigureTrigger {
 }
 
 func TestPauseStopsAClaimThatIsUnderWay(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	r := newRivalry(t)
 	r.record(t, 3, nil)
@@ -141,6 +144,7 @@ func TestPauseStopsAClaimThatIsUnderWay(t *testing.T) {
 }
 
 func TestUniqueKeyOutlastsAClaimThatGetsNoSlot(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	r := newRivalry(t)
 	r.record(t, 15, nil)
@@ -167,6 +171,7 @@ func TestUniqueKeyOutlastsAClaimThatGetsNoSlot(t *testing.T) {
 }
 
 func TestUnconfirmedLeasesAreNoDamage(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	r := newRivalry(t)
 	r.record(t, 3, nil)
@@ -187,6 +192,7 @@ func TestUnconfirmedLeasesAreNoDamage(t *testing.T) {
 }
 
 func TestOptimistPassesOverAJobThatAUserHolds(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	r := newRivalry(t)
 	r.record(t, 1, func(job *occurrence.Record) { job.IdempotencyID = "held" })
@@ -199,6 +205,7 @@ func TestOptimistPassesOverAJobThatAUserHolds(t *testing.T) {
 }
 
 func TestHeldKindDelaysOnlyOneClaimOfItsNeighbour(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	r := newRivalry(t)
 	r.record(t, 9, nil)

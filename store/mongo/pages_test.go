@@ -64,6 +64,7 @@ func readInTransaction(t *testing.T, db rowdriver.Driver, query rowdriver.Query,
 
 // MaxBytes cuts a read in the order of its look-ups, which is not that of the shared queries.
 func TestManyPagesEndWhereSinglePagesDo(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	const seed, keys = 1, 120
 	t.Logf("seed %d", seed)
@@ -102,6 +103,7 @@ func (m *replyMeter) attach(o *options.ClientOptions) {
 }
 
 func TestManyPagesNeedFewQueriesAndReadLittleInVain(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	const keys, limit, rowBytes = 60, 20, 4_000
 	longAmongShort := slices.Repeat([]int{1}, keys)

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/countersigntest/mongotest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	rowdriver "github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
@@ -16,6 +17,7 @@ import (
 
 // Ranges that share queries find the same rows as in the memory store, whether they are empty, short or longer than their limit.
 func TestManyRangesFindTheRowsOfEach(t *testing.T) {
+	tier.Slow(t)
 	const seed, keys = 1, 150
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, 0))
@@ -61,6 +63,7 @@ func TestManyRangesFindTheRowsOfEach(t *testing.T) {
 
 // The server limits the stages of a pipeline, and each range of a united read takes one.
 func TestReadsAroundTheLimitOfOneCommand(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	tables := engine.Tables()
 	table := tables[slices.IndexFunc(tables, func(t *rowdriver.Table) bool { return t.Name == "history" })]

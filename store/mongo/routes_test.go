@@ -7,12 +7,14 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/idempotency"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
 )
 
 // The names of a route, and the link of a renamed one, are in other partitions than the response.
 func TestShardedLayoutKeepsTheKeysOfARenamedRoute(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := newConvertible(t).shard()
 	post := func(variable, key string) string {

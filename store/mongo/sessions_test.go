@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -102,6 +103,7 @@ func TestSessionsOfAListThatStaysAreNeverGivenBack(t *testing.T) {
 
 // A failed beat neither pauses the heartbeat, nor lets the user get a session that another store may be about to kill.
 func TestHeartbeatGoesOnAfterAnInterruptedBeat(t *testing.T) {
+	tier.Slow(t)
 	p := newNamedPod(t)
 	p.useSessions(t, 1)
 	backendtest.Await(t, "the list", func() bool { return len(p.listedSessions(t)) > 0 })
@@ -145,6 +147,7 @@ func TestWhatAHandlerKeepsJoinsNoOtherTransaction(t *testing.T) {
 }
 
 func TestAbortThatMeetsAFullPoolIsRepeated(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	p := newPod(t, server(t), podOptions(t), func(o *options.ClientOptions) { o.SetMaxPoolSize(1) })
 	own := ownCollection(t, p.Database())

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -81,6 +82,7 @@ func TestShardNeedsARouter(t *testing.T) {
 }
 
 func TestInterruptedShardingGoesOn(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	ctx := t.Context()
 	c := newConvertible(t)
@@ -128,6 +130,7 @@ func TestInterruptedShardingGoesOn(t *testing.T) {
 }
 
 func TestShardMigratesAStoreThatHasTheLayout(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	c := newConvertible(t)
 	c.shard()
@@ -138,6 +141,7 @@ func TestShardMigratesAStoreThatHasTheLayout(t *testing.T) {
 }
 
 func TestShardedStoreNeedsItsUniqueIndex(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	c := newConvertible(t)
 	c.shard()
@@ -148,6 +152,7 @@ func TestShardedStoreNeedsItsUniqueIndex(t *testing.T) {
 }
 
 func TestRequestAcrossPartitionsGetsASnapshot(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := newConvertible(t).shard()
 	send := func(ctx context.Context, tx *mongo.Tx) error {
@@ -185,6 +190,7 @@ func TestRequestAcrossPartitionsGetsASnapshot(t *testing.T) {
 
 // The shard of the common rows can show a handler's transaction an older state than that of its other rows.
 func TestCommonRowsAreReadAfterTheLock(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	c := newConvertible(t)
 	s := c.shard()
@@ -201,6 +207,7 @@ func TestCommonRowsAreReadAfterTheLock(t *testing.T) {
 }
 
 func TestSharedReadThatHangsHoldsUpNobodyElse(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	c := newConvertible(t)
 	c.shard()

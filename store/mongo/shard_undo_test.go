@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
@@ -44,6 +45,7 @@ func (c convertible) interruptAfterFirstPage() {
 }
 
 func TestShardChecksBeforeItClosesTheStore(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	for name, stray := range map[string]struct {
 		collection string
@@ -66,6 +68,7 @@ func TestShardChecksBeforeItClosesTheStore(t *testing.T) {
 }
 
 func TestShardChecksPrivilegesBeforeItClosesTheStore(t *testing.T) {
+	tier.Slow(t)
 	const unauthorised = 13
 	for _, command := range []string{"collMod", "renameCollection", "delete"} {
 		t.Run(command, func(t *testing.T) {
@@ -81,6 +84,7 @@ func TestShardChecksPrivilegesBeforeItClosesTheStore(t *testing.T) {
 }
 
 func TestConversionThatCannotGoOnIsUndone(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	for name, id := range map[string]any{
 		"a table of a later release": "later\x00a\x00",
@@ -111,6 +115,7 @@ func TestConversionThatCannotGoOnIsUndone(t *testing.T) {
 }
 
 func TestAnotherProcessTakesOverAnUndoing(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	c := newAnswered(t)
 	c.interruptAfterFirstPage()
@@ -128,6 +133,7 @@ func TestAnotherProcessTakesOverAnUndoing(t *testing.T) {
 
 // A slow process can freeze a collection after another one has undone the conversion.
 func TestFrozenStoreWithoutAConversionIsOpenedAgain(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	c := newAnswered(t)
 	_, err := c.collection("rows").InsertOne(t.Context(), bson.M{"_id": "later\x00a\x00"})

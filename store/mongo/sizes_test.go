@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -11,6 +12,7 @@ import (
 )
 
 func TestSizesOfALargeCollectionComeFromASample(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	c := newConvertible(t)
 	s := c.shard()

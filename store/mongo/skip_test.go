@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
@@ -28,6 +29,7 @@ func hold(t *testing.T, s *mongo.Store) (tx *mongo.Tx, release func()) {
 }
 
 func TestLockedOwnersArePassedOver(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	const owners = 9
 	locked := []string{"0", "4", "5"}
@@ -79,6 +81,7 @@ func TestLockedOwnersArePassedOver(t *testing.T) {
 }
 
 func TestLockedJobsAndTriggersArePassedOver(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	ctx := t.Context()
 	scope := countersign.DefaultScope()

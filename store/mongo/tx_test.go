@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
@@ -73,6 +74,7 @@ func untouched(t *testing.T, s *mongo.Store) {
 // After the caller's transaction has ended, the driver would send everything in
 // its session by itself, outside any transaction.
 func TestTxEndsWithTheCallersTransaction(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	abort := func(s *driver.Session) error { return s.AbortTransaction(context.Background()) }
 	commit := func(s *driver.Session) error { return s.CommitTransaction(context.Background()) }
@@ -116,6 +118,7 @@ func TestBodyThatAbortsWritesNothingMore(t *testing.T) {
 
 // Some sessions can't have a transaction at all.
 func TestTxNeedsATransactionUnderWay(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	unacknowledged := options.Transaction().SetWriteConcern(writeconcern.Unacknowledged())
 	for name, opts := range map[string]*options.SessionOptionsBuilder{

@@ -41,6 +41,7 @@ func recordMany(t *testing.T, s *mongo.Store, scope countersign.Scope, kind stri
 
 // bench/README.md lists these numbers.
 func TestRoundTripsOfAJobDoNotGrowWithKindsAndTenants(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	var seen commands
 	s := made(t, withoutNotices, seen.monitor)
@@ -84,6 +85,7 @@ func recordInKinds(t *testing.T, s *mongo.Store, kinds, each int, delay time.Dur
 
 // The server plans each query and each part of a union by itself, so their number decides what a poll costs it.
 func TestPollOfManyKindsHasFewQueries(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	var seen commands
 	s := made(t, withoutNotices, seen.monitor)
@@ -105,6 +107,7 @@ func TestPollOfManyKindsHasFewQueries(t *testing.T) {
 
 // The pod checks the length of each pipeline.
 func TestClaimOfManyKindsStaysWithinFiftyStages(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	const kinds = 60
 	p := newPod(t, server(t), podOptions(t))
@@ -127,6 +130,7 @@ func TestClaimOfManyKindsStaysWithinFiftyStages(t *testing.T) {
 
 // Together, the jobs are larger than the document in which a transaction gathers its rows.
 func TestLargestJobsAreReadInATransaction(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := made(t, withoutNotices, nil)
 	const jobs = 20

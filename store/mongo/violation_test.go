@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
@@ -17,6 +18,7 @@ import (
 
 // A duplicate key ends the transaction, and the server labels the errors of later commands as transient.
 func TestViolationInAUsersCollectionIsNeverBusy(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	patient := made(t, nil, nil, "a")
 	s, err := mongo.New(t.Context(), patient.Client(), &mongo.Options{Database: patient.Database().Name(), BusyTimeout: 200 * time.Millisecond})
@@ -50,6 +52,7 @@ func TestViolationInAUsersCollectionIsNeverBusy(t *testing.T) {
 
 // The driver takes a connection for each command, and none for a transaction.
 func TestOpenTransactionsHoldNoConnection(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := made(t, nil, nil, "a")
 	const transactions = 120 // more than the driver's pool has by default

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
@@ -37,6 +38,7 @@ func countStreams(streams *atomic.Int64) func(*options.ClientOptions) {
 
 // Appends through another handle wake a reader that never polls.
 func TestChangeStreamWakes(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	s := made(t, nil, nil)
 	other, err := mongo.Open(t.Context(), server(t), &mongo.Options{Database: s.Database().Name(), BusyTimeout: patience})
@@ -97,6 +99,7 @@ func TestWaitingWithoutAChangeStream(t *testing.T) {
 
 // A stream that the server ends is opened again.
 func TestLostChangeStreamIsOpenedAgain(t *testing.T) {
+	tier.Slow(t)
 	var streams atomic.Int64
 	s := made(t, nil, countStreams(&streams))
 	came := backendtest.NewReader(&s.Store).Start(t, orders, 0)
@@ -112,6 +115,7 @@ func TestLostChangeStreamIsOpenedAgain(t *testing.T) {
 
 // With PollOnly, a store opens no change stream and writes no notices.
 func TestPollOnly(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	var notifications atomic.Int64
 	opts := &mongo.Options{Database: made(t, nil, nil).Database().Name(), BusyTimeout: patience, PollOnly: true}

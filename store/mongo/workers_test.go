@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/registry"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
@@ -15,6 +16,7 @@ import (
 
 // In this layout, the row of a worker is in the common partition, and its jobs are in those of their tenants.
 func TestAbsentWorkerIsExpiredInTheShardedLayout(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	ctx := t.Context()
 	server := serverDatabases(t)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/postgres"
@@ -36,6 +37,7 @@ func (cancellingTracer) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ pgx.
 func (cancellingTracer) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
 
 func TestExhaustedPoolCostsNoLeaseAndNoAttempt(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := setting(suiteDatabase(t, serverDSN(t)), "pool_max_conns", "1")
 	config, err := pgxpool.ParseConfig(dsn)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
@@ -69,6 +70,7 @@ var endings = []string{"COMMIT", "ROLLBACK", "SELECT 1; END", "COMMIT AND CHAIN"
 
 // The handlers ignore all errors, and write before and after the end.
 func TestHandlerThatEndsItsTransactionWritesNothing(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	testEndingHandlers(t, suiteDatabase(t, serverDSN(t)), "cache_statement", "simple_protocol")
 }
@@ -268,6 +270,7 @@ func TestControlsTransaction(t *testing.T) {
 }
 
 func TestCallersTransactionEndedByText(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	app := openApplication(t, suiteDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
 	ctx := t.Context()

@@ -26,6 +26,7 @@ func TestWritersOfABusyOwnerDoNotStarveItsReaders(t *testing.T) {
 
 // The driver's first wait for a lock is 10 ms, so a BusyTimeout of that length must not be taken for it.
 func TestLockedRowIsBusyAtEachTimeout(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := migratedDatabase(t, serverDSN(t))
 	holder := openUntilEnd(t, dsn)

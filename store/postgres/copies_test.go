@@ -218,6 +218,7 @@ func TestLogicalReplicationKeepsKeysAndDelays(t *testing.T) {
 }
 
 func TestTablesThatAreEmptiedUnderAnOpenStore(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := migratedDatabase(t, serverDSN(t))
 	var tables []string

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
@@ -33,6 +34,7 @@ func (s *countedStore) sales(t *testing.T) (n int) {
 
 // After a deferred insert has failed, the handler's statements fail, and one such as MustExec of sqlx panics.
 func TestPanicAfterAFailedInsertDoesNotCount(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := openDeferring(t, suiteDatabase(t, serverDSN(t)))
 	runs := 0
@@ -54,6 +56,7 @@ func TestPanicAfterAFailedInsertDoesNotCount(t *testing.T) {
 
 // An import has used up its stream in the first run.
 func TestSecondRunCommitsOnlyIfItHasSeenTheConflict(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := openDeferring(t, suiteDatabase(t, serverDSN(t)))
 	type handler = func(context.Context, *postgres.Tx) error

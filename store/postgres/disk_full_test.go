@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
@@ -14,6 +15,7 @@ import (
 
 // The report of a process can still succeed on a full disk, so the errors of other transactions count too.
 func TestFullDiskIsAWriteError(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	const refuseJobs = `
 		CREATE FUNCTION public.refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE disk_full; END $$;

@@ -7,6 +7,7 @@ import (
 	"net"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
@@ -15,6 +16,7 @@ import (
 )
 
 func TestRefusedParameterIsNamed(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	testRefusedParameters(t, dsn, map[string]string{

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
@@ -20,6 +21,7 @@ import (
 
 // Many deliveries of an answered message would otherwise take turns at its lock, with a pause for each that meets it.
 func TestDuplicateNeedsNoLock(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	holder := openApplication(t, dsn, postgres.Options{BusyTimeout: patience})
@@ -113,6 +115,7 @@ func assertSales(t *testing.T, s *postgres.Store, want int) {
 
 // A gate looks for the record of a first delivery before its handler runs. The clock stands still unless the test moves it.
 func TestGateNoticesADeliveryThatOvertakesItsHandler(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for _, level := range levels {
 		t.Run(string(level), func(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
@@ -25,6 +26,7 @@ CREATE CONSTRAINT TRIGGER note AFTER INSERT ON countersign.owners INITIALLY DEFE
   FOR EACH ROW EXECUTE FUNCTION public.note()`
 
 func TestCommitsWaitForTheDisk(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	mail := occurrence.Define[int]("mail", occurrence.JobOptions{})
 	for ofSession, want := range map[string]string{"off": "local", "remote_apply": "remote_apply"} {

@@ -69,6 +69,7 @@ func allEvents(t testing.TB, s store.EventStore, sequence string) []eventlog.Rec
 // Backends that are terminated in the middle of groups: no event is lost or there
 // twice, and no answer is wrong.
 func TestBackendsTerminatedUnderGroups(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	const callers, each = 8, 40
 	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience})
@@ -180,6 +181,7 @@ func TestLostAnswerToTheCommitOfAnAppend(t *testing.T) {
 // A new row that exists already, although the transaction can't see it, is told with its
 // table. Nothing is written.
 func TestNewRowThatExists(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := wiredTo(t, migratedDatabase(t, serverDSN(t)), &wire{}, "cache_statement", nil)
 	register(t, s)
@@ -223,6 +225,7 @@ func TestNewRowThatExists(t *testing.T) {
 // Appends to several sequences that race for one receipt: one is first, and all learn
 // of it.
 func TestSequencesRaceForOneReceipt(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	const callers, rounds = 8, 25
 	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience})
@@ -330,6 +333,7 @@ func TestBodiesAppendInOppositeOrders(t *testing.T) {
 // A namespace that is dropped while others append to it: each append is there with
 // its receipt, or neither is.
 func TestNamespaceDroppedUnderAppends(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience})
 	register(t, s)
@@ -372,6 +376,7 @@ func TestNamespaceDroppedUnderAppends(t *testing.T) {
 
 // Work that is recorded while its namespace is dropped is deleted, too, or it can be claimed.
 func TestNamespaceDroppedUnderARecord(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience})
 	for i := range 2 {
@@ -436,6 +441,7 @@ func TestAppendFromAnOldSnapshot(t *testing.T) {
 // A sequence that a caller's transaction holds keeps nobody else waiting, and its own
 // appends give up after the busy timeout.
 func TestHeldSequence(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := setting(suiteDatabase(t, serverDSN(t)), "pool_max_conns", "4")
 	s, err := open(t.Context(), dsn)

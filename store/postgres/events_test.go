@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/postgres"
@@ -15,6 +16,7 @@ import (
 
 // Jobs that are pruned while somebody drops their namespace are not there again.
 func TestJobsArePrunedDuringADrop(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	db, err := open(t.Context(), suiteDatabase(t, serverDSN(t)))
 	require.NoError(t, err)

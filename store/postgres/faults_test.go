@@ -188,6 +188,7 @@ func TestLostCommitReplyIsUnknown(t *testing.T) {
 
 // Backends that are terminated under a store are no more than a retry.
 func TestTerminatedBackends(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil, "a")
 	for at := range uint64(5) {
@@ -206,6 +207,7 @@ func TestTerminatedBackends(t *testing.T) {
 // A connection that the server has ended since nobody used it is no more than a
 // retry inside.
 func TestSessionThatTheServerEndedForIdleness(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	s := wiredTo(t, setting(dsn, "pool_max_conns", "1"), &wire{}, "cache_statement", &postgres.Options{PollOnly: true}, "a")
@@ -236,6 +238,7 @@ func TestSessionThatTheServerEndedForIdleness(t *testing.T) {
 
 // A server that never answers keeps no caller for ever, whatever its context.
 func TestServerThatNeverAnswers(t *testing.T) {
+	tier.Slow(t)
 	w := &wire{}
 	patient := wired(t, w, "cache_statement", &postgres.Options{PollOnly: true}, "a")
 	s := impatient(t, patient)
@@ -281,6 +284,7 @@ func TestServerThatNeverAnswers(t *testing.T) {
 // One owner's row that another process holds does not keep the others waiting,
 // and its own requests give up after the busy timeout.
 func TestHeldRowKeepsOnlyThoseWaitingWhoNeedIt(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil, "held", "free")
 	tx, err := s.Pool().Begin(t.Context())
@@ -310,6 +314,7 @@ func TestHeldRowKeepsOnlyThoseWaitingWhoNeedIt(t *testing.T) {
 // Creations that wait, for a row that is held or for another creation, leave
 // connections for the others.
 func TestWaitingCreationsLeaveConnections(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for _, creating := range []bool{false, true} {
 		t.Run(fmt.Sprintf("being created %v", creating), func(t *testing.T) {
@@ -519,6 +524,7 @@ func TestSavepointOfABodyTakesRequestsBack(t *testing.T) {
 // An error inside that is swallowed makes the server answer COMMIT by ROLLBACK:
 // nothing of it is told as committed.
 func TestSwallowedErrorFailsTheTransaction(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for _, mode := range modes {
 		t.Run(mode, func(t *testing.T) {
@@ -577,6 +583,7 @@ func TestFailureInACallersTransactionLeavesNoHalfRequest(t *testing.T) {
 // A caller's transaction that had failed before, and that the caller takes back to
 // a savepoint, is as good as new.
 func TestCallersTransactionGoesOnFromItsOwnSavepoint(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for _, mode := range modes {
 		t.Run(mode, func(t *testing.T) {
@@ -740,6 +747,7 @@ func TestNoSessionState(t *testing.T) {
 
 // A table that gets a column under a warm pool does not disturb the next call.
 func TestColumnAddedUnderAWarmPool(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for _, mode := range modes {
 		t.Run(mode, func(t *testing.T) {
@@ -764,6 +772,7 @@ func TestColumnAddedUnderAWarmPool(t *testing.T) {
 
 // What is wrong with the database refuses no request: once it is mended, the same request succeeds.
 func TestStateOfTheDatabaseRefusesNothing(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	config, err := pgxpool.ParseConfig(setting(inMode(migratedDatabase(t, serverDSN(t)), "cache_describe"), "pool_max_conns", "1"))
 	require.NoError(t, err)
@@ -834,6 +843,7 @@ func TestStateOfTheDatabaseRefusesNothing(t *testing.T) {
 
 // Whoever locks a whole table is waited for as long as anybody else, in every call.
 func TestLockedTable(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	testLockedTable(t, wired(t, &wire{}, "cache_statement", nil, "a"))
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
@@ -52,6 +53,7 @@ func beginUntilEnd(t *testing.T, s *postgres.Store) (_ *postgres.Tx, rollBack fu
 }
 
 func TestFeedIsReadableBesideATransactionThatHasNumberedItsOwners(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := openWithUnlistedOwner(t)
 	tx, _ := beginUntilEnd(t, s)

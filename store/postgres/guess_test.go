@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -16,6 +17,7 @@ import (
 // An owner that was made anew in the other mode, under the key and at the position
 // that this store has seen, is not taken for the one that it was.
 func TestAssumedCommitChecksTheMode(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for _, grouped := range []bool{false, true} {
 		t.Run(fmt.Sprintf("grouped %v", grouped), func(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -12,6 +13,7 @@ import (
 )
 
 func TestListensBesideAPoolWithOnNotification(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	config, err := pgxpool.ParseConfig(suiteDatabase(t, serverDSN(t)))
 	require.NoError(t, err)

@@ -89,6 +89,7 @@ func TestServiceWithoutASuperuser(t *testing.T) {
 
 // The pool is larger than the limit. Calls can fail, but they say why, and all work gets done once.
 func TestServiceWithALowConnectionLimit(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := asRole(t, suiteDatabase(t, serverDSN(t)), hasGrants+"; ALTER ROLE {role} CONNECTION LIMIT 3")
 	runShop(t, openUntilEnd(t, setting(dsn, "pool_max_conns", "10")), func(call func() error) error {
@@ -203,6 +204,7 @@ func runShop(t *testing.T, db *postgres.Store, try func(call func() error) error
 
 // A database that scales to zero ends all connections when they have been idle for a while.
 func TestFirstCallAfterASuspend(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	const connections = 7 // more than a call has attempts
 	dsn := suiteDatabase(t, serverDSN(t))

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
@@ -80,6 +81,7 @@ var leasedRunners = map[string]func(t *testing.T, s *postgres.Store, handle txHa
 
 // The server has a long limit, as a hosted one has. A runner that doesn't say that it holds a lease keeps that limit.
 func TestEachLeasedRunnerLimitsItsIdleTime(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := migratedDatabase(t, serverDSN(t))
 	s := openUntilEnd(t, setting(dsn, idleSetting, "24h"))

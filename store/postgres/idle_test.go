@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
@@ -69,6 +70,7 @@ func registering(t *testing.T, s *postgres.Store) func() {
 }
 
 func TestIdleLimitsOfTheLibrarysTransactions(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	d := newWatchedDatabase(t)
 	for ofServer, want := range map[string]time.Duration{"0": 4 * time.Second, "1min": 4 * time.Second, "3500": 3500 * time.Millisecond} {
@@ -98,6 +100,7 @@ func TestIdleLimitsOfTheLibrarysTransactions(t *testing.T) {
 
 // With a short wait, the server would log a lock timeout for each pod that loses the race.
 func TestNumberingWaitsForItsRivals(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	d := newWatchedDatabase(t)
 	moveOwner(t, d.Store, "a", 0)
@@ -115,6 +118,7 @@ const (
 
 // After the pause the pod can't read why its session has ended, as with TLS. COMMIT would have an unknown outcome.
 func TestPausedPodChecksItsSessionBeforeCommit(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	d := newWatchedDatabase(t)
 	var willPause, losesReply atomic.Bool
@@ -178,6 +182,7 @@ func TestClusterCommitThatTheServerHasNotSeenIsRepeated(t *testing.T) {
 }
 
 func TestOnlyLeasedHandlersGetAnIdleLimit(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := emptyDatabase(t, serverDSN(t))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
@@ -60,6 +61,7 @@ func inTxOf(stores ...*postgres.Store) func(context.Context, func(context.Contex
 }
 
 func TestTransactionsLeaveAConnectionForReads(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	pool := tenantsPool(t, "b")
 	a, b := openTenant(t, pool, postgres.DefaultSchema), openTenant(t, pool, "b")
@@ -105,6 +107,7 @@ func keepConnection(t *testing.T, db *sql.DB) *sql.Conn {
 }
 
 func TestKeptConnectionTakesASlot(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	pool := tenantsPool(t)
 	s := openTenant(t, pool, postgres.DefaultSchema)
@@ -123,6 +126,7 @@ func TestKeptConnectionTakesASlot(t *testing.T) {
 }
 
 func TestConnectionThatIsKeptWhileAllSlotsAreBusy(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	pool := tenantsPool(t)
 	s := openTenant(t, pool, postgres.DefaultSchema)
@@ -155,6 +159,7 @@ func TestReadWithoutTheHandlersContextDoesNotWaitForASlot(t *testing.T) {
 }
 
 func TestCloseDoesNotWaitForAKeptConnection(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := migratedDatabase(t, serverDSN(t))
 	var s *postgres.Store
@@ -173,6 +178,7 @@ func TestCloseDoesNotWaitForAKeptConnection(t *testing.T) {
 
 // stdlib.OpenDBFromPool doesn't tell its pool. The store's own transactions count only if that is the store's.
 func TestHiddenPoolIsToldFromTheStores(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	pool := callersPool(t, setting(dsn, "pool_max_conns", "2"))

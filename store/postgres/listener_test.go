@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
@@ -33,6 +34,7 @@ func listeners(t *testing.T, s *postgres.Store) (n int) {
 // Whoever waits on one handle is woken by an append through another, of a store, a
 // body and a caller's transaction. The listener ends on Close.
 func TestWokenByAnotherHandle(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for _, mode := range modes {
 		t.Run(mode, func(t *testing.T) {
@@ -99,6 +101,7 @@ func TestWokenByItsOwnAppends(t *testing.T) {
 // A listener that loses its connection comes back, and meanwhile those who wait look
 // by themselves.
 func TestListenerConnectsAgain(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	a, err := open(t.Context(), dsn)
@@ -124,6 +127,7 @@ func TestListenerConnectsAgain(t *testing.T) {
 // Without a connection to listen on, those who wait look from time to time, and no
 // call is disturbed.
 func TestWaitsWithoutAListener(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	// The writer keeps its one connection, because it could get no other.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -92,6 +93,7 @@ var sqlCalls = map[string]func(context.Context, *sql.Tx) error{
 
 // The reply to a body's call is lost at its beginning, and then at some later bytes. Each time the body runs again, and commits once.
 func TestBodyRunsAgainAfterALostConnection(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	direct := openApplication(t, dsn, postgres.Options{BusyTimeout: patience})
@@ -139,6 +141,7 @@ func TestBodyRunsAgainAfterALostConnection(t *testing.T) {
 }
 
 func TestLostCommitOfACallerHasAnUnknownOutcome(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	direct := openApplication(t, dsn, postgres.Options{BusyTimeout: patience})
@@ -155,6 +158,7 @@ func TestLostCommitOfACallerHasAnUnknownOutcome(t *testing.T) {
 
 // The handlers lose the error of a request that has waited for a lock in vain.
 func TestHiddenLockTimeoutPostponesTheJob(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	app := openApplication(t, dsn, postgres.Options{BusyTimeout: patience})

@@ -120,6 +120,7 @@ func TestNewJobThatCommitsLateIsNotPassedOver(t *testing.T) {
 
 // A taker has read a row. Before it gets the lock, another row has that number.
 func TestNewJobWithTheNumberOfAnotherIsNotLost(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := migratedDatabase(t, serverDSN(t))
 	n := newJobsOf(t, dsn, dsn)

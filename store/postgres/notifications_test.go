@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
@@ -61,6 +62,7 @@ func beginOn(t *testing.T, s *postgres.Store) pgx.Tx {
 
 // The server commits the transactions that have notices one after another.
 func TestOnlyOneOfTheCallersTransactionsHasNotices(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	silent, _ := twoPods(t, 1) // it has created the queue
 	s, err := open(t.Context(), dsnOf(silent.Store))
@@ -86,6 +88,7 @@ func TestOnlyOneOfTheCallersTransactionsHasNotices(t *testing.T) {
 }
 
 func TestOnlyOneInsertIntoNewJobsHasANotice(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	p, _ := twoPods(t, 1)
 	heard := eavesdrop(t, dsnOf(p.Store))

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/inspect"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
@@ -50,6 +51,7 @@ func leaveDeadRows(t *testing.T, dsn string) {
 
 // It is not parallel, because an open transaction with an id holds back the snapshots of all databases.
 func TestOldSnapshotIsNamed(t *testing.T) {
+	tier.Slow(t)
 	server := serverDSN(t)
 	dsn := migratedDatabase(t, server)
 	s, err := open(t.Context(), dsn)

@@ -101,6 +101,7 @@ func TestNoPasswordInAnError(t *testing.T) {
 }
 
 func TestSchemaVersions(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	server := serverDSN(t)
 	t.Run("a newer schema that this library can't use", func(t *testing.T) {
@@ -258,6 +259,7 @@ func TestClientEncodingIsUTF8(t *testing.T) {
 
 // A busy timeout may be longer than a lock_timeout can be.
 func TestLongBusyTimeout(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := emptyDatabase(t, serverDSN(t))
 	for _, busy := range []time.Duration{30 * 24 * time.Hour, math.MaxInt64} {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
@@ -14,6 +15,7 @@ import (
 
 // A transaction that cancels a job must unblock the next one of its order key. If its snapshot is older than the block, it must fail.
 func TestOldSnapshotLeavesNoJobBlocked(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for name, c := range map[string]struct {
 		keys, earlier int

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/handlertx"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
@@ -24,6 +25,7 @@ type transactor struct {
 
 // Package group tests the rules of the queue. This test shows that each kind of transaction waits there, in its lane.
 func TestEveryKindOfTransactionWaitsInTheQueue(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	openPool := func(t *testing.T, connections int) *postgres.Store {

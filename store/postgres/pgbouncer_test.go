@@ -83,17 +83,20 @@ func TestConformanceThroughPgBouncer(t *testing.T) {
 }
 
 func TestPgBouncerKeepsTheGuardOfHandlers(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	testEndingHandlers(t, pooledDatabase(t), pooledModes...)
 }
 
 func TestPgBouncerKeepsTheBusyTimeoutOfALockedTable(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	testLockedTable(t, wiredTo(t, pooledDatabase(t), &wire{}, "cache_describe", nil, "a"))
 }
 
 // Other clients get the server's sessions after the store, and must find nothing in them.
 func TestPgBouncerGetsItsSessionsBackClean(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	direct := emptyDatabase(t, serverDSN(t))
 	dsn := pooled(t, direct)
@@ -128,6 +131,7 @@ func TestPgBouncerGetsItsSessionsBackClean(t *testing.T) {
 
 // A SERIALIZABLE handler also reads on a second connection. It can do without if PgBouncer has none left.
 func TestPgBouncerWithOneServerConnectionLeft(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := pooledDatabase(t)
 	app := openApplication(t, dsn, postgres.Options{BusyTimeout: patience, Isolation: pgx.Serializable})
@@ -158,6 +162,7 @@ func TestPgBouncerIsNotTakenForAFailover(t *testing.T) {
 // PgBouncer greets all clients with the settings of its first connection to the database. So after a
 // promotion it still says that the server is read-only, and new connections would not help.
 func TestPgBouncerInFrontOfAPromotedServer(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	direct := database(t, serverDSN(t), "ENCODING 'UTF8'") // PgBouncer has never seen it
 	opts := postgres.Options{BusyTimeout: patience, PollOnly: true}
@@ -185,6 +190,7 @@ func TestPgBouncerInFrontOfAPromotedServer(t *testing.T) {
 // pgx's default mode works if PgBouncer keeps prepared statements. Otherwise the error says what to
 // do, and refuses no message.
 func TestPgBouncerAndPreparedStatements(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := inMode(pooledDatabase(t), "cache_statement")
 	holdServers(t, dsn, pgBouncerSetting(t, "default_pool_size")-1) // all clients meet in one session

@@ -125,6 +125,7 @@ func inEachTransaction(t *testing.T, s *postgres.Store, body func(ctx context.Co
 
 // The user's statements and deferred triggers are planned with the user's settings, also if the transaction has changed them.
 func TestUsersKeepTheirPlannerSetting(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := openApplication(t, suiteDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience}).Store
 	const all = `(SELECT string_agg(setting, ' ' ORDER BY name) FROM unnest('{enable_sort, enable_incremental_sort, enable_seqscan, jit,

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
@@ -29,6 +30,7 @@ func modeOf(s *postgres.Store) pgx.QueryExecMode {
 }
 
 func TestPoolerThatLosesStatementsIsFoundAtTheStart(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	direct := suiteDatabase(t, serverDSN(t))
 	for name, settings := range map[string]string{"last used first": byTransaction, "in turn": byRoundRobin} {
@@ -60,12 +62,14 @@ func TestPoolerThatLosesStatementsIsFoundAtTheStart(t *testing.T) {
 
 // Each pooler has one session, so it looks as if each connection had its own.
 func TestOpenFindsTransactionModeBehindSeveralPoolers(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := openUntilEnd(t, twoPoolers(t, suiteDatabase(t, serverDSN(t)), byTransaction))
 	assert.Equal(t, pgx.QueryExecModeCacheDescribe, modeOf(s))
 }
 
 func TestPoolerInSessionModePassesNotifications(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := ownPooler(t, suiteDatabase(t, serverDSN(t)), bySession)
 	writer := openUntilEnd(t, dsn)

@@ -3,6 +3,7 @@ package postgres_test
 import (
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -10,6 +11,7 @@ import (
 
 // A service's role has got its grants under an earlier release, and another role migrates.
 func TestNewTablesNeedNoGrants(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	admin := emptyDatabase(t, serverDSN(t))
 	steps := postgres.Migrations()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -39,6 +40,7 @@ func claimJobs(t testing.TB, q occurrence.Queue, most int, wait time.Duration) [
 
 // A worker hangs in the transaction that completes its job. After its lease, the next jobs run.
 func TestLockedJobHoldsUpNobody(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil)
 	recordJobs(t, s, 2, 1)
@@ -57,6 +59,7 @@ func TestLockedJobHoldsUpNobody(t *testing.T) {
 
 // While a transaction has locked many jobs, a claim finds the next one in a few rounds.
 func TestClaimPassesOverLockedBacklog(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil)
 	recordJobs(t, s, 150, 1)
@@ -127,6 +130,7 @@ func TestFrozenClaimReleasesItsTrigger(t *testing.T) {
 // A job that is recorded while its namespace is dropped stays or is deleted, together with its id.
 // An id without its job would answer AlreadyRecorded for a job that never runs.
 func TestDropLeavesNoIDWithoutItsJob(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil)
 	recordJobs(t, s, 0, 1)
@@ -152,6 +156,7 @@ func TestDropLeavesNoIDWithoutItsJob(t *testing.T) {
 
 // With nested loops, the usual UPDATE … WHERE id IN (SELECT … LIMIT n) changes more than n rows.
 func TestClaimKeepsItsLimitWithAnyPlan(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := migratedDatabase(t, serverDSN(t))
 	for _, method := range []string{"hashjoin", "mergejoin", "hashagg", "material", "sort", "bitmapscan"} {
@@ -187,6 +192,7 @@ func (d waitingDriver) Watch(ctx context.Context, heard func(string)) (time.Dura
 
 // With PollOnly, a worker finds the job of another process without LISTEN or NOTIFY.
 func TestPollOnly(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	var notifications atomic.Int64
 	w := &wire{before: func(sent []byte) bool {
@@ -209,6 +215,7 @@ func TestPollOnly(t *testing.T) {
 
 // A large update sends equal values once. Texts keep what has a meaning in the text of an array.
 func TestLargeUpdatesKeepTheirValues(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for _, mode := range modes {
 		s := wired(t, &wire{}, mode, nil)

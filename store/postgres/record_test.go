@@ -130,6 +130,7 @@ func testOutdatedCache(t *testing.T, newDatabase func(*testing.T) string) {
 
 // Another transaction creates the queue after this one's snapshot, and leaves its trigger in the cache.
 func TestTransactionFindsItsJobInANewQueue(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for _, level := range levels {
 		t.Run(string(level), func(t *testing.T) {

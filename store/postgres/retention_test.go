@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/postgres"
@@ -15,6 +16,7 @@ import (
 // Two processes with different policies delete the first answers of a handler at the same time, in different places. The time up to which
 // answers are deleted must be the later one, or the second message is handled again.
 func TestPruningWithTwoPolicies(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	ctx := t.Context()
 	db, err := open(ctx, suiteDatabase(t, serverDSN(t)))

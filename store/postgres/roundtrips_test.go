@@ -86,6 +86,7 @@ func (s *countedStore) roundTripsOfMessage(t *testing.T) int {
 
 // docs/run/postgres.md lists these numbers.
 func TestRoundTripsOfAMessage(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for level, want := range map[pgx.TxIsoLevel]int{pgx.ReadCommitted: 3, pgx.RepeatableRead: 6, pgx.Serializable: 5} {
 		t.Run(string(level), func(t *testing.T) {
@@ -157,6 +158,7 @@ func TestPgBouncerAddsNoRoundTrips(t *testing.T) {
 }
 
 func TestRoundTripsOfACompletion(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	s := openCountedWith(t, dsn, "", &dayClock{}) // it stands still, so no lease ends

@@ -13,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine/storeadmin"
@@ -89,6 +90,7 @@ func TestNewKeyCostsASendNoStatement(t *testing.T) {
 
 // With another driver than pgx, each statement is a round trip.
 func TestNewKeySavesRoundTripsOnAnyDriver(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := openCounted(t, suiteDatabase(t, serverDSN(t)), "")
 	handle := withoutIdle(hidingConnector{stdlib.GetPoolConnector(s.Pool())})
@@ -130,6 +132,7 @@ func (s *countedStore) messagesOf(t *testing.T, key string) (ids []string) {
 }
 
 func TestTriedSendGetsTheVerdictOfARead(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := openWithNewKeys(t)
 	type calls [][]string // each message is an id of one letter, and then its payload
@@ -176,6 +179,7 @@ func TestTriedSendGetsTheVerdictOfARead(t *testing.T) {
 }
 
 func TestTriedSendKeepsItsLabelAndTenant(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := openWithNewKeys(t)
 	ctx := countersign.WithDataSubject(countersign.WithTenant(t.Context(), countersign.Namespace{EventStore: "default", Name: "alp"}), "ada")
@@ -195,6 +199,7 @@ func TestTriedSendKeepsItsLabelAndTenant(t *testing.T) {
 }
 
 func TestKindThatBeginsToReuseKeysStopsTrying(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := openWithNewKeys(t)
 	assert.Equal(t, 4, s.roundTripsOfSend(t, "placed", func() string { return "order" }))
@@ -210,6 +215,7 @@ func TestKindThatBeginsToReuseKeysStopsTrying(t *testing.T) {
 
 // A tried key has its place in the order of locks, so a handler that is out of order gives way instead of deadlocking.
 func TestTriedSendsInOppositeOrdersBothCommit(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := openWithNewKeys(t)
 	send := func(ctx context.Context, tx *postgres.Tx, key, id string) error {

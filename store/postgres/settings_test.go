@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
@@ -19,6 +20,7 @@ import (
 )
 
 func TestStatementsWithOldParserSettings(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	server := serverDSN(t)
 	dsn := emptyDatabase(t, server)
@@ -87,6 +89,7 @@ func TestTransactionTimeoutIsForAnOperator(t *testing.T) {
 }
 
 func TestDisabledTriggersOfNewJobsRefuseDelaysAndAreLogged(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := migratedDatabase(t, serverDSN(t))
 	n := newJobsOf(t, dsn, dsn)

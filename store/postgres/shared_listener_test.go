@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
@@ -75,6 +76,7 @@ func listeningProcess(t *testing.T, pool *pgxpool.Pool) int {
 }
 
 func TestStoresOfAPoolHearOnlyTheirSchema(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	pool := tenantsPool(t, "b")
 	a := newHearer(t, pool, postgres.DefaultSchema)
@@ -127,6 +129,7 @@ func TestStoresOfAPoolHearOnlyTheirSchema(t *testing.T) {
 
 // The other session does what a process of an older release does.
 func TestStoresOfAPoolWakeOlderProcesses(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	pool := tenantsPool(t, "b")
 	old, err := pgx.ConnectConfig(t.Context(), pool.Config().ConnConfig)
@@ -149,6 +152,7 @@ func TestStoresOfAPoolWakeOlderProcesses(t *testing.T) {
 
 // No notice is lost while other stores interrupt the listener, whatever the pool does at the end of a context.
 func TestStoresComeAndGoUnderNotices(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	config := tenantsPool(t, "b").Config()
 	config.ConnConfig.BuildContextWatcherHandler = func(conn *pgconn.PgConn) ctxwatch.Handler {

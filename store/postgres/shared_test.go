@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
@@ -85,6 +86,7 @@ func readUrgently(ctx context.Context, s *postgres.Store) error {
 }
 
 func TestStoresOfAPoolShareTheConnectionsBesideIt(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	pool := tenantsPool(t)
 	db := stdlib.OpenDBFromPool(pool)
@@ -124,6 +126,7 @@ func TestStoresOfAPoolShareTheConnectionsBesideIt(t *testing.T) {
 }
 
 func TestStoresLeaveNothingInMemory(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	pool := callersPool(t, suiteDatabase(t, serverDSN(t)))
 	for _, closes := range []bool{true, false} {
@@ -142,6 +145,7 @@ func TestStoresLeaveNothingInMemory(t *testing.T) {
 }
 
 func TestTenantsHandleTheSameMessageAtOnce(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	pool := tenantsPool(t, "b")
 	a := openTenant(t, pool, postgres.DefaultSchema)
@@ -158,6 +162,7 @@ func TestTenantsHandleTheSameMessageAtOnce(t *testing.T) {
 
 // As many tenants as the pool has connections wait for rows.
 func TestHeldRowsOfTenantsHoldUpNoOtherTenant(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	pool := tenantsPool(t, "b")
 	advance := func(s *postgres.Store, owner string) error {
@@ -197,6 +202,7 @@ func TestHeldRowsOfTenantsHoldUpNoOtherTenant(t *testing.T) {
 }
 
 func TestLockedTablesOfATenantLeaveTheReserveToOthers(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	pool := tenantsPool(t, "b")
 	a := openTenant(t, pool, postgres.DefaultSchema)
@@ -231,6 +237,7 @@ func TestLockedTablesOfATenantDoNotKeepThePool(t *testing.T) {
 
 // While migrations hang, half of the pool is free, and those behind them wait without a connection.
 func TestMigrationsOfAPoolTakeTurns(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	pool := tenantsPool(t)
 	working := openTenant(t, pool, postgres.DefaultSchema)
@@ -264,6 +271,7 @@ func TestMigrationsOfAPoolTakeTurns(t *testing.T) {
 
 // Each schema has its own statements, so many schemas overflow pgx's cache, also within a transaction.
 func TestTenantsOverflowTheStatementCache(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	const capacity = 3
 	dsn := tenantsPool(t, "b").Config().ConnString()

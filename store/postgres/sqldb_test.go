@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
@@ -17,6 +18,7 @@ import (
 
 // An application that uses database/sql gets a *sql.Tx, and the same promises.
 func TestOnceOnSQL(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s, err := postgres.Open(t.Context(), migratedDatabase(t, serverDSN(t)), &postgres.Options{BusyTimeout: patience})
 	require.NoError(t, err)
@@ -74,6 +76,7 @@ func TestOnceOnSQL(t *testing.T) {
 var _ once.Database[*postgres.SQLTx] = postgres.SQLStore{}
 
 func TestOnSQLRefusesAnotherDatabase(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	own := openApplication(t, migratedDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
 	other := openApplication(t, migratedDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
@@ -93,6 +96,7 @@ func TestOnSQLRefusesAnotherDatabase(t *testing.T) {
 }
 
 func TestAnyWithTransactionsOnSQL(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s, err := postgres.Open(t.Context(), migratedDatabase(t, serverDSN(t)), &postgres.Options{BusyTimeout: patience})
 	require.NoError(t, err)

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
@@ -15,6 +16,7 @@ import (
 
 // A *sql.Tx is safe for concurrent use, and so is a Tx. They share one connection.
 func TestGoroutinesOfAHandlerOnSQLTakeTurns(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	onEachHandle(t, nil, func(t *testing.T, app application) {
 		const goroutines = 16

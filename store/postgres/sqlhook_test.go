@@ -103,6 +103,7 @@ func testStatementsFollowRequests(t *testing.T, app application) {
 }
 
 func TestLateGuardKeepsAHandlerOnSQLFromCommitting(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	onEachHandle(t, nil, testLateGuardOnSQL)
 }
@@ -145,6 +146,7 @@ func testLateGuardOnSQL(t *testing.T, app application) {
 
 // The slow path holds a write back only beside open rows. The body's statements can overtake it then.
 func TestWriteBesideOpenRowsOnSQLFollowsItsSavepoint(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	onEachHandle(t, nil, func(t *testing.T, app application) {
 		send := func(last string) error {
@@ -198,6 +200,7 @@ func TestPanicInARequestOnSQLFreesTheConnection(t *testing.T) {
 }
 
 func TestConflictOfADeferredJobReachesTheHandlerOnSQL(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	onEachHandle(t, nil, func(t *testing.T, app application) {
 		require.NoError(t, app.handleOnSQL(t, "0", func(ctx context.Context, tx *postgres.SQLTx) error {
@@ -264,6 +267,7 @@ func (l *listingTracer) TracePrepareEnd(ctx context.Context, _ *pgx.Conn, _ pgx.
 }
 
 func TestTracerOfTheUserSeesTheStatementsOnSQL(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	tracer := &listingTracer{}
 	onEachHandle(t, tracer, func(t *testing.T, app application) {
@@ -290,6 +294,7 @@ func (tr *tenantTracer) TraceBatchStart(ctx context.Context, conn *pgx.Conn, _ p
 }
 
 func TestTracerOnSQLCanRunStatements(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	tracer := &tenantTracer{}
 	onEachHandle(t, tracer, func(t *testing.T, app application) {
@@ -336,6 +341,7 @@ func TestTransactionOnSQLEndsWithItsBody(t *testing.T) {
 
 // To prepare waits for a locked table. The first statement of a transaction must have the limit already.
 func TestLockedTableMakesATransactionOnSQLBusy(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	onEachHandle(t, nil, func(t *testing.T, app application) {
 		db := impatient(t, app.Store).OnSQL(app.db)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/idempotency"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/postgres"
@@ -76,11 +77,13 @@ func sellAndShip(ctx context.Context, tx *postgres.SQLTx) (int, error) {
 
 // docs/run/postgres.md lists these numbers.
 func TestRoundTripsOnSQL(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	testRoundTripsOnSQL(t, suiteDatabase(t, serverDSN(t)))
 }
 
 func TestPgBouncerAddsNoRoundTripsOnSQL(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	testRoundTripsOnSQL(t, pooledDatabase(t))
 }
@@ -139,6 +142,7 @@ func testRoundTripsOnSQL(t *testing.T, dsn string) {
 
 // On pgx, a caller's Commit reports a rollback. So the store needs neither the transaction's id nor its outcome.
 func TestRoundTripsOfACallersTransactionOnSQL(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s := openCounted(t, suiteDatabase(t, serverDSN(t)), "")
 	count := func(db *sql.DB) int {

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/trigger"
@@ -13,6 +14,7 @@ import (
 
 // A busy process checks payloads against a cached trigger. It must still see a schema as soon as its registration has returned.
 func TestBusyProcessSeesANewSchemaAtOnce(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	s := openCounted(t, dsn, "")

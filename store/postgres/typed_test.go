@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/postgres"
@@ -53,6 +54,7 @@ func (s *countedStore) handle(t *testing.T, id string, then func(context.Context
 
 // docs/run/postgres.md lists these numbers. Telemetry changes none of them.
 func TestRoundTripsOfTypedJobs(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	typed := func(ctx context.Context, tx *postgres.Tx, n int) error {
 		return errorOf(typedShipment.Record(ctx, tx, n, nil))
@@ -83,6 +85,7 @@ func TestRoundTripsOfTypedJobs(t *testing.T) {
 }
 
 func TestTelemetryLearnsTheOutcomeOfADeferredRecord(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	told := &recordResults{}
 	s := openCountedOn(t, suiteDatabase(t, serverDSN(t)), postgres.Options{Telemetry: told})
@@ -101,6 +104,7 @@ func TestTelemetryLearnsTheOutcomeOfADeferredRecord(t *testing.T) {
 }
 
 func TestTypedJobWithAnIDKnowsWhetherItIsNew(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	s := openCounted(t, dsn, "")

@@ -3,6 +3,7 @@ package postgres_test
 import (
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -10,6 +11,7 @@ import (
 
 // The step with the settings for vacuum runs while a transaction writes to every table, and keeps what an operator has set.
 func TestVacuumSettingsDisturbNobody(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	const step = 11
 	dsn := emptyDatabase(t, serverDSN(t))

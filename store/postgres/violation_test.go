@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
@@ -25,6 +26,7 @@ CREATE FUNCTION countersign.refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGI
 CREATE CONSTRAINT TRIGGER balance AFTER INSERT ON countersign.checked INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION countersign.refuse();`
 
 func TestViolationInAUsersTableIsNeverBusy(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	s, err := open(t.Context(), emptyDatabase(t, serverDSN(t)))
 	require.NoError(t, err)

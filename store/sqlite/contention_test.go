@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -31,6 +32,7 @@ func lockFile(t *testing.T, path string) (unlock func()) {
 }
 
 func TestProcessStartsWhileAnotherOneWrites(t *testing.T) {
+	tier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		path := made(t)
 		unlock := lockFile(t, path)

@@ -103,6 +103,7 @@ func TestStepsForAFullDisk(t *testing.T) {
 // A running service has commits in its log for which the database file must still grow. The first step of pruning is
 // too large for the disk, and must not take the space for that.
 func TestPruningWhileTheFileHasToGrow(t *testing.T) {
+	tier.Slow(t)
 	const answers, answerBytes, freeBytes = 60, 50_000, 2 << 20
 	folder, resize := mountDisk(t, 32<<20)
 	db, err := sqlite.Open(t.Context(), filepath.Join(folder, "shop.db"), nil)

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -411,6 +412,7 @@ func TestBusyFile(t *testing.T) {
 
 // What is wrong with the database refuses no request: once it is mended, the same request succeeds.
 func TestStateOfTheDatabaseRefusesNothing(t *testing.T) {
+	tier.Slow(t)
 	s, err := sqlite.Open(t.Context(), migratedFile(t), nil)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.Close()) }()

@@ -29,12 +29,14 @@ func newJobsIn(t *testing.T, path, statements string) backendtest.NewJobs {
 }
 
 func TestNewJobs(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	const unusual = "PRAGMA trusted_schema = OFF; PRAGMA recursive_triggers = ON; PRAGMA case_sensitive_like = ON; PRAGMA synchronous = OFF"
 	newJobsIn(t, migratedFile(t), unusual).Run(t)
 }
 
 func TestFileWithoutATriggerOfNewJobsIsRefused(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	ctx := t.Context()
 	path := migratedFile(t)

@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/require"
 )
@@ -51,6 +52,7 @@ func pause(t *testing.T, s *sqlite.Store, process *os.Process) {
 // A process that is stopped for longer than its lease delivers no event after it goes on, until
 // it has claimed the observer again. Meanwhile another process delivers the events.
 func TestPausedProcessDeliversNoMore(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	if path := os.Getenv("COUNTERSIGN_CHILD_ARGS"); path != "" {
 		observeSlowly(t, path)

@@ -45,6 +45,7 @@ func execOn(t *testing.T, path, query string) {
 }
 
 func TestOpenTakesAnyPath(t *testing.T) {
+	tier.Slow(t)
 	for _, name := range []string{"plain.db", "a b.db", "50%.db", "what?mode=memory.db", "hash#1.db", "ümlaut.db", "%41.db", "a&b=c.db"} {
 		t.Run(name, func(t *testing.T) {
 			if strings.Contains(name, "?") {

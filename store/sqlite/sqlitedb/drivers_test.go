@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/harness/sqlitesuite"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/sqlite/sqlitedb"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -81,6 +82,7 @@ func (s textErrorStmt) ExecContext(ctx context.Context, args []driver.NamedValue
 }
 
 func TestTransactions(t *testing.T) {
+	tier.Slow(t)
 	for name, wrap := range map[string]func(driver.Conn) driver.Conn{
 		"plain":   func(c driver.Conn) driver.Conn { return c },
 		"wrapped": func(c driver.Conn) driver.Conn { return tracedConn{opaque(c), c} },
