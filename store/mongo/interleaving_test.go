@@ -77,13 +77,18 @@ func newArena(t *testing.T, o mongo.Options) *arena {
 }
 
 // interleaveAll stops the first claim before each of its commands. For each of these, it stops the second one before each of its own.
-// Then the first one ends, and after it the second.
+// Then the first one ends, and after it the second. Only make thorough tries all pairs of stops. CI tries every fifth
+// diagonal, and each stop of the first claim with a second claim that does not stop.
 func (a *arena) interleaveAll(t *testing.T, first, second contender) {
 	t.Helper()
+	stride := 5
+	if tier.IsThorough() {
+		stride = 1
+	}
 	for i, hasMore := 0, true; hasMore; i++ {
-		for j, isSecondStopped := 0, true; isSecondStopped; j++ {
-			if j == mostCommands || !hasMore { // after the end of the first claim, all stops are alike
-				j = math.MaxInt - 1
+		for j, isSecondStopped := i%stride, true; isSecondStopped; j += stride {
+			if j >= mostCommands || !hasMore { // after the end of the first claim, all stops are alike
+				j = math.MaxInt - stride
 			}
 			backlog, running := a.newBacklog(t)
 			_, finishDecoy := a.decoy.claimUpTo(t, backlog, commandsUpToTheDraw)

@@ -25,7 +25,7 @@ import (
 func TestCrashLadder(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	storetest.CrashLadder(t, backendtest.SampleSteps(ladder(t), 3))
+	storetest.CrashLadder(t, backendtest.SampleSteps(ladder(t), 7))
 }
 
 // TestCrashAppends kills child processes there at random.

@@ -15,7 +15,7 @@ import (
 func TestCrashLadder(t *testing.T) {
 	tier.Slow(t)
 	parallel(t)
-	storetest.CrashLadder(t, backendtest.SampleSteps(ladder(t), 5))
+	storetest.CrashLadder(t, backendtest.SampleSteps(ladder(t), 11))
 }
 
 // TestCrashAppends kills child processes there at random.

@@ -110,7 +110,7 @@ func TestNewJobsFromTheShell(t *testing.T) {
 
 // An insert holds the file's write lock.
 func TestNewJobsAreCheckedInLinearTime(t *testing.T) {
-	tier.Slow(t)
+	tier.Thorough(t)
 	const size, mostUnits = occurrence.MaxPayloadBytes / 8, 25
 	n := newJobsIn(t, migratedFile(t), "SELECT 1")
 	for name, payload := range backendtest.AwkwardPayloads(size) {

@@ -26,7 +26,7 @@ import (
 func TestCrashLadder(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	storetest.CrashLadder(t, backendtest.SampleSteps(ladder(t), 7))
+	storetest.CrashLadder(t, backendtest.SampleSteps(ladder(t), 13))
 }
 
 // TestCrashAppends kills child processes at random statements.
