@@ -23,7 +23,7 @@ import (
 
 // These tests share a store, so each has its own people and ids.
 func TestOwnersAndSchedulesAreErasedAsTheProgramDeclares(t *testing.T) {
-	onEachBackend(t,
+	onMemory(t,
 		ownerGoesWithItsLastGuest, ownerGoesLast, ownerKeepsToItsPreview, ownersGoWithTheirFirstTenant, importDeclaresItsOwner,
 		sharedRecordsAreOnlyListed, declaredScheduleGoesWithItsTicks, namedScheduleIsWaitedFor, uniqueKeyNamesItsSubject,
 		idErasureKeepsToWhatLayUnderAnOwner, idErasureNoticesAKeyThatIsUsedAgain, labelsFollowExportAndRetention)

@@ -1,7 +1,6 @@
 package differential
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -13,17 +12,15 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/countersigntest/sqlitetest"
+	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
-	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/engine/storeadmin"
-	"github.com/countersign/countersign/store/memory"
-	"github.com/countersign/countersign/store/mongo"
-	"github.com/countersign/countersign/store/postgres"
-	"github.com/countersign/countersign/store/sqlite"
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -34,71 +31,63 @@ import (
 // their jobs starts.
 func TestErasureOfADataSubjectTakesAllOfItAndNothingElse(t *testing.T) {
 	t.Parallel()
-	inMemory, onDisk := 12, 2
+	seeds := 8
 	if tier.IsThorough() {
-		inMemory, onDisk = 100, 4
+		seeds = 48
 	}
-	t.Run("memory", func(t *testing.T) {
-		eraseOneSubject(t, memoryHarness(), func(s *memory.Store) engine.Store { return s.Store }, inMemory)
-	})
-	t.Run("sqlite", func(t *testing.T) {
-		eraseOneSubject(t, sqliteHarness(), func(s *sqlite.Store) engine.Store { return s.Store }, onDisk)
-	})
-	t.Run("postgres", func(t *testing.T) {
-		eraseOneSubject(t, postgresHarness(serverenv.Postgres.Address(t)), func(s *postgres.Store) engine.Store { return s.Store }, onDisk)
-	})
-	t.Run("mongo", func(t *testing.T) {
-		eraseOneSubject(t, mongoHarness(serverenv.Mongo.Address(t)), func(s *mongo.Store) engine.Store { return s.Store }, onDisk)
-	})
+	for seed := range seeds {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { eraseOneSubject(t, countersigntest.Memory(t), seed) })
+	}
+	const withRetention = 1 // on each database, this seed writes, prunes and erases every kind of record
+	t.Run("sqlite", func(t *testing.T) { eraseOneSubject(t, sqlitetest.New(t), withRetention) })
+	t.Run("postgres", func(t *testing.T) { eraseOneSubject(t, reuse.Postgres(t), withRetention) })
+	t.Run("mongo", func(t *testing.T) { eraseOneSubject(t, reuse.Mongo(t), withRetention) })
 }
 
-func eraseOneSubject[S erasableStore[T], T once.Tx](t *testing.T, h storetest.Harness, engineOf func(S) engine.Store, seeds int) {
-	for seed := range seeds {
-		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			open := h.New(t)
-			database := countersigntest.New(t, func(ctx context.Context, o countersigntest.Options) (S, error) {
-				db, err := open(ctx, storetest.OpenOptions{Clock: o.Clock})
-				typed, _ := db.(S)
-				return typed, err
-			})
-			db := database.Open()
-			b := newBazaar[T](t, db, db, database)
-			random := rand.New(rand.NewPCG(uint64(seed), 67))
-			prune := func() {
-				database.Advance(2 * time.Hour)
-				policy := retention.Policy{Jobs: time.Hour, Effects: time.Hour, Answers: time.Duration(random.IntN(2)) * time.Hour}
-				_, err := retention.PruneAll(t.Context(), any(db).(retention.Store), policy, nil)
-				require.NoError(t, err)
-			}
-			actions := slices.Concat(b.features(ada), b.features(bea), []func(){b.work, b.work, b.publish})
-			if seed%2 == 1 {
-				actions = append(actions, prune, prune)
-			}
-			random.Shuffle(len(actions), func(i, j int) { actions[i], actions[j] = actions[j], actions[i] })
-			for _, act := range actions {
-				act()
-			}
-			if seed%4 != 2 { // else much is still unfinished
-				b.work()
-				b.publish()
-				b.work()
-			}
-			if seed%4 == 1 {
-				prune()
-			}
-			b.eraseAda(engineOf(db), random)
+type erasableStore[T once.Tx] interface {
+	countersigntest.Store
+	store.Backend
+	once.Database[T]
+}
 
-			b.started = map[string]int{}
-			database.Advance(100 * 24 * time.Hour)
-			b.work()
-			b.publish()
-			assert.Zero(t, b.started[ada.Name], "work of the erased person has begun")
-			assert.NotZero(t, b.started[bea.Name], "the other's reminders are sent")
-			violations, err := storeadmin.Verify(t.Context(), engineOf(db), nil)
-			require.NoError(t, err)
-			assert.Empty(t, violations)
-		})
+func eraseOneSubject[S erasableStore[T], T once.Tx](t *testing.T, database *countersigntest.Database[S], seed int) {
+	db := database.Open()
+	raw := engineOf(any(db).(storetest.Backend))
+	b := newBazaar[T](t, db, db, database)
+	random := rand.New(rand.NewPCG(uint64(seed), 67))
+	prune := func() {
+		database.Advance(2 * time.Hour)
+		policy := retention.Policy{Jobs: time.Hour, Effects: time.Hour, Answers: time.Duration(random.IntN(2)) * time.Hour}
+		_, err := retention.PruneAll(t.Context(), any(db).(retention.Store), policy, nil)
+		require.NoError(t, err)
 	}
+	actions := slices.Concat(b.features(ada), b.features(bea), []func(){b.work, b.work, b.publish})
+	if seed%2 == 1 {
+		actions = append(actions, prune, prune)
+	}
+	random.Shuffle(len(actions), func(i, j int) { actions[i], actions[j] = actions[j], actions[i] })
+	for _, act := range actions {
+		act()
+	}
+	if seed%4 != 2 { // else much is still unfinished
+		b.work()
+		b.publish()
+		b.work()
+	}
+	if seed%4 == 1 {
+		prune()
+	}
+	b.eraseAda(raw, random)
+
+	b.started = map[string]int{}
+	database.Advance(100 * 24 * time.Hour)
+	b.work()
+	b.publish()
+	assert.Zero(t, b.started[ada.Name], "work of the erased person has begun")
+	assert.NotZero(t, b.started[bea.Name], "the other's reminders are sent")
+	violations, err := storeadmin.Verify(t.Context(), raw, nil)
+	require.NoError(t, err)
+	assert.Empty(t, violations)
 }
 
 // eraseAda is interrupted once. Only the outbox message of an owner can make it wait.

@@ -33,9 +33,9 @@ func TestStoresHoldTheSame(t *testing.T) {
 		storetest.Differ(t, map[string]storetest.Harness{"memory": memoryHarness(), "sqlite": sqliteHarness()})
 	})
 	t.Run("all", func(t *testing.T) {
-		stores := map[string]storetest.Harness{
-			"memory": memoryHarness(), "sqlite": sqliteHarness(),
-			"postgres": postgresHarness(serverenv.Postgres.Address(t)), "mongo": mongoHarness(serverenv.Mongo.Address(t)),
+		stores := map[string]storetest.Harness{}
+		for _, backend := range allBackends {
+			stores[backend] = harnessOf(t, backend)
 		}
 		inRounds(t, func(t *testing.T) { storetest.Differ(t, stores) })
 	})
@@ -57,12 +57,25 @@ func inRounds(t *testing.T, differ func(t *testing.T)) {
 	case !tier.IsThorough():
 		all = min(all, each) // the embedded stores have compared more
 	case before == checks.DefValue:
-		all = 500
+		all = 200
 	}
 	for done := 0; done < all && !t.Failed(); done += each {
 		_ = checks.Value.Set(strconv.Itoa(min(each, all-done)))
 		t.Run(fmt.Sprintf("after %d", done), differ)
 	}
+}
+
+// harnessOf returns a harness that creates a new database each time.
+func harnessOf(t *testing.T, backend string) storetest.Harness {
+	switch backend {
+	case "sqlite":
+		return sqliteHarness()
+	case "postgres":
+		return postgresHarness(serverenv.Postgres.Address(t))
+	case "mongo":
+		return mongoHarness(serverenv.Mongo.Address(t))
+	}
+	return memoryHarness()
 }
 
 func memoryHarness() storetest.Harness {

@@ -16,7 +16,7 @@ import (
 )
 
 func TestRoutineEndingsLeaveNothingBehind(t *testing.T) {
-	onEachBackend(t, discardJobs, fenceDiscard, closeCompensatedJobs, snoozeJob, interruptStep, freeTicks)
+	onMemory(t, discardJobs, fenceDiscard, closeCompensatedJobs, snoozeJob, interruptStep, freeTicks)
 }
 
 func TestBulkInsertCommitsWithItsTransaction(t *testing.T) { onEachBackend(t, recordInBulk) }

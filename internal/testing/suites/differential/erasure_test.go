@@ -1,14 +1,13 @@
 package differential
 
 import (
-	"context"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/testing/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
@@ -36,24 +35,18 @@ func TestPersonalDataIsErased(t *testing.T) {
 		t.Cleanup(func() { _ = db.Close() })
 		return db, db.Store
 	})
-	dsn, schema := serverenv.Postgres.Address(t), uniqueName()
+	dsn := reuse.PostgresAddress(t)
 	onEachStore(t, "postgres", func(keys countersign.KeyStore) (store.Backend, engine.Store) {
-		db, err := postgres.Open(t.Context(), dsn, &postgres.Options{Schema: schema, Keys: keys})
+		db, err := postgres.Open(t.Context(), dsn, &postgres.Options{Keys: keys})
 		require.NoError(t, err)
-		t.Cleanup(func() {
-			_, _ = db.Pool().Exec(context.Background(), "DROP SCHEMA IF EXISTS "+schema+" CASCADE")
-			_ = db.Close()
-		})
+		t.Cleanup(func() { _ = db.Close() })
 		return db, db.Store
 	})
-	uri, database := serverenv.Mongo.Address(t), uniqueName()
+	uri, database := reuse.MongoDatabase(t)
 	onEachStore(t, "mongo", func(keys countersign.KeyStore) (store.Backend, engine.Store) {
 		db, err := mongo.Open(t.Context(), uri, &mongo.Options{Database: database, Keys: keys})
 		require.NoError(t, err)
-		t.Cleanup(func() {
-			_ = db.Database().Drop(context.Background())
-			_ = db.Close()
-		})
+		t.Cleanup(func() { _ = db.Close() })
 		return db, db.Store
 	})
 }

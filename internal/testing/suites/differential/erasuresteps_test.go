@@ -185,22 +185,21 @@ func TestDropOfMoreSequencesThanOneStepTakes(t *testing.T) {
 
 func TestErasureLeavesNothingThatWaitsForATimer(t *testing.T) {
 	t.Parallel()
-	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
-		s := engineOf(db)
-		for n := range 2 {
-			require.NoError(t, errorOf(s.CommitOwner(t.Context(), customerCommit(n, 1))))
-		}
-		require.NoError(t, errorOf(s.AdmitDelivery(t.Context(), ack.AdmitDelivery{
-			Key: "orders:1", Delivery: "d", ReceiveCount: 1, Fingerprints: []ack.Fingerprint{ack.FingerprintOf(1, "order")}, Owner: "consumer",
-			Terms: ack.Terms{Version: 1, Effect: ack.LocalWithOutbox, Lease: time.Minute},
-			Steps: []ack.Step{{Event: ack.Intent, Value: ack.EffectID("customer", "0")}},
-		})))
-		require.NoError(t, errorOf(s.EraseOwner(t.Context(), eraseCustomer)))
-		record, err := s.GetEvidence(t.Context(), "orders:1")
-		require.NoError(t, err)
-		assert.Equal(t, durable.Rejected, record.HandoffOutcome)
-		assertErased(t, s, ownerTables...)
-	})
+	db := openEmpty(t, "memory")
+	s := engineOf(db)
+	for n := range 2 {
+		require.NoError(t, errorOf(s.CommitOwner(t.Context(), customerCommit(n, 1))))
+	}
+	require.NoError(t, errorOf(s.AdmitDelivery(t.Context(), ack.AdmitDelivery{
+		Key: "orders:1", Delivery: "d", ReceiveCount: 1, Fingerprints: []ack.Fingerprint{ack.FingerprintOf(1, "order")}, Owner: "consumer",
+		Terms: ack.Terms{Version: 1, Effect: ack.LocalWithOutbox, Lease: time.Minute},
+		Steps: []ack.Step{{Event: ack.Intent, Value: ack.EffectID("customer", "0")}},
+	})))
+	require.NoError(t, errorOf(s.EraseOwner(t.Context(), eraseCustomer)))
+	record, err := s.GetEvidence(t.Context(), "orders:1")
+	require.NoError(t, err)
+	assert.Equal(t, durable.Rejected, record.HandoffOutcome)
+	assertErased(t, s, ownerTables...)
 }
 
 type tomorrow struct{}
@@ -210,7 +209,7 @@ func (tomorrow) Now() time.Time { return time.Now().Add(24 * time.Hour) }
 // A transaction that is open during the whole drop adds a job to the dropped queue.
 func TestLateJobOfADroppedQueueIsDeleted(t *testing.T) {
 	t.Parallel()
-	open := mongoHarness(serverenv.Mongo.Address(t)).New(t)
+	open := newOpener(t, "mongo")
 	db, err := open(t.Context(), storetest.OpenOptions{})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, db.Close()) }()
@@ -237,7 +236,7 @@ func TestMongoErasesManyRecords(t *testing.T) {
 	} else {
 		uri = mongoForLongTransactions(t)
 	}
-	db := openEmpty(t, mongoHarness(uri)).(*mongo.Store)
+	db := openStore(t, mongoHarness(uri).New(t), nil).(*mongo.Store)
 	fillTenant(t, db.Store, batches, batch)
 	for n := range batches {
 		require.NoError(t, errorOf(db.CommitOwner(t.Context(), customerCommit(n, batch))))

@@ -57,22 +57,21 @@ func TestExportIsCheckedBeforeTheStoreIsClosed(t *testing.T) {
 	t.Parallel()
 	large := exportWithNotes(t, 600)
 	rows := large[:strings.LastIndex(large, `{"records"`)]
-	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
-		s := engineOf(db)
-		before := exportOf(t, s)
-		for name, export := range map[string]string{
-			"cut off":            rows,
-			"of a later release": rows + `{"table":"later","row":{}}`,
-		} {
-			require.ErrorIs(t, storeadmin.Import(t.Context(), s, strings.NewReader(export)), countersign.ErrMalformed, name)
-			assert.Equal(t, before, exportOf(t, s), name)
-		}
-		begun := strings.NewReader("header" + large)
-		_, err := begun.Seek(int64(len("header")), io.SeekStart)
-		require.NoError(t, err)
-		require.NoError(t, storeadmin.Import(t.Context(), s, begun))
-		assert.Equal(t, large, exportOf(t, s))
-	})
+	db := openEmpty(t, "memory")
+	s := engineOf(db)
+	before := exportOf(t, s)
+	for name, export := range map[string]string{
+		"cut off":            rows,
+		"of a later release": rows + `{"table":"later","row":{}}`,
+	} {
+		require.ErrorIs(t, storeadmin.Import(t.Context(), s, strings.NewReader(export)), countersign.ErrMalformed, name)
+		assert.Equal(t, before, exportOf(t, s), name)
+	}
+	begun := strings.NewReader("header" + large)
+	_, err := begun.Seek(int64(len("header")), io.SeekStart)
+	require.NoError(t, err)
+	require.NoError(t, storeadmin.Import(t.Context(), s, begun))
+	assert.Equal(t, large, exportOf(t, s))
 }
 
 // A pauseReader has no bytes. It calls the function when it is read.

@@ -9,7 +9,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -17,21 +16,6 @@ import (
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/require"
 )
-
-// onEachDatabase runs a test on an empty database of each kind.
-func onEachDatabase(t *testing.T, test func(t *testing.T, db storetest.Backend)) {
-	t.Run("memory", func(t *testing.T) { test(t, openEmpty(t, memoryHarness())) })
-	t.Run("sqlite", func(t *testing.T) { test(t, openEmpty(t, sqliteHarness())) })
-	t.Run("postgres", func(t *testing.T) { test(t, openEmpty(t, postgresHarness(serverenv.Postgres.Address(t)))) })
-	t.Run("mongo", func(t *testing.T) { test(t, openEmpty(t, mongoHarness(serverenv.Mongo.Address(t)))) })
-}
-
-func openEmpty(t *testing.T, h storetest.Harness) storetest.Backend {
-	db, err := h.New(t)(t.Context(), storetest.OpenOptions{})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	return db
-}
 
 // anotherProcess returns a handle that shares only the database with db.
 func anotherProcess(db storetest.Backend, opts engine.Options) engine.Store {

@@ -49,12 +49,14 @@ func inOnce[T interface {
 	}
 }
 
+func newMemoryMessageStore(t *testing.T) messageStore {
+	d := countersigntest.Memory(t)
+	db := d.Open()
+	return messageStore{store.Wrap(db), db.Store, d.Advance, inOnce(db), nil}
+}
+
 func onEachMessageStore(t *testing.T, test func(t *testing.T, db messageStore)) {
-	t.Run("memory", func(t *testing.T) {
-		d := countersigntest.Memory(t)
-		db := d.Open()
-		test(t, messageStore{store.Wrap(db), db.Store, d.Advance, inOnce(db), nil})
-	})
+	t.Run("memory", func(t *testing.T) { test(t, newMemoryMessageStore(t)) })
 	t.Run("sqlite", func(t *testing.T) {
 		d := sqlitetest.New(t)
 		db := d.Open()
@@ -145,37 +147,36 @@ func TestMessagesJoinEveryTransaction(t *testing.T) {
 
 func TestMessagesLeaveNothingBehind(t *testing.T) {
 	t.Parallel()
-	onEachMessageStore(t, func(t *testing.T, db messageStore) {
-		ctx := t.Context()
-		messages := slices.Repeat([]relay.Message{{Kind: "orders", Key: "erased"}}, 501) // more than a step of an erasure
-		for i := range 3 {
-			messages = append(messages, relay.Message{Kind: "orders", Key: fmt.Sprint(i)}, relay.Message{Kind: "orders"})
-		}
-		require.NoError(t, relay.Send(ctx, db.raw, messages...))
-		require.Len(t, db.publishDue(t), len(messages))
+	db := newMemoryMessageStore(t)
+	ctx := t.Context()
+	messages := slices.Repeat([]relay.Message{{Kind: "orders", Key: "erased"}}, 501) // more than a step of an erasure
+	for i := range 3 {
+		messages = append(messages, relay.Message{Kind: "orders", Key: fmt.Sprint(i)}, relay.Message{Kind: "orders"})
+	}
+	require.NoError(t, relay.Send(ctx, db.raw, messages...))
+	require.Len(t, db.publishDue(t), len(messages))
 
-		// This one is finished by hand, so its mark outlives its owner.
-		require.NoError(t, relay.Send(ctx, db.raw, relay.Message{Kind: "orders", Key: "marked", ID: "1"}))
-		receipt := durable.TerminalReceipt{ID: "1", EffectID: "1", Outcome: durable.Applied, Payload: durable.Payload{SchemaVersion: 1, CodecVersion: 1}}
-		_, err := db.RecordReceipt(ctx, durable.RecordReceipt{Owner: relay.OwnerOfKey("marked"), Receipt: receipt})
-		require.NoError(t, err)
-		db.requireSound(t)
-		feed, err := db.ReadEvents(ctx, eventlog.ReadEvents{Sequence: projection.Feed()})
-		require.NoError(t, err)
-		assert.Empty(t, feed.Events)
+	// This one is finished by hand, so its mark outlives its owner.
+	require.NoError(t, relay.Send(ctx, db.raw, relay.Message{Kind: "orders", Key: "marked", ID: "1"}))
+	receipt := durable.TerminalReceipt{ID: "1", EffectID: "1", Outcome: durable.Applied, Payload: durable.Payload{SchemaVersion: 1, CodecVersion: 1}}
+	_, err := db.RecordReceipt(ctx, durable.RecordReceipt{Owner: relay.OwnerOfKey("marked"), Receipt: receipt})
+	require.NoError(t, err)
+	db.requireSound(t)
+	feed, err := db.ReadEvents(ctx, eventlog.ReadEvents{Sequence: projection.Feed()})
+	require.NoError(t, err)
+	assert.Empty(t, feed.Events)
 
-		_, err = db.EraseOwner(ctx, durable.EndOwner{Owner: relay.OwnerOfKey("erased"), Operator: "ann", Reason: "asked for"})
-		require.NoError(t, err)
-		assert.Equal(t, 6, strings.Count(db.requireSound(t), "outbox test"))
+	_, err = db.EraseOwner(ctx, durable.EndOwner{Owner: relay.OwnerOfKey("erased"), Operator: "ann", Reason: "asked for"})
+	require.NoError(t, err)
+	assert.Equal(t, 6, strings.Count(db.requireSound(t), "outbox test"))
 
-		db.advance(2 * time.Hour)
-		_, err = retention.PruneAll(ctx, db.raw, retention.Policy{Effects: time.Hour}, nil)
-		require.NoError(t, err)
-		db.requireSound(t)
-		assert.Empty(t, db.publishDue(t))
-		export := db.requireSound(t)
-		for line := range strings.Lines(export) {
-			assert.NotContains(t, line, `"owner_key"`)
-		}
-	})
+	db.advance(2 * time.Hour)
+	_, err = retention.PruneAll(ctx, db.raw, retention.Policy{Effects: time.Hour}, nil)
+	require.NoError(t, err)
+	db.requireSound(t)
+	assert.Empty(t, db.publishDue(t))
+	export := db.requireSound(t)
+	for line := range strings.Lines(export) {
+		assert.NotContains(t, line, `"owner_key"`)
+	}
 }

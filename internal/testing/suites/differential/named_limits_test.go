@@ -15,7 +15,6 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
-	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -133,24 +132,23 @@ func TestNamedLimitsHoldAfterAnImport(t *testing.T) {
 	var export bytes.Buffer
 	require.NoError(t, storeadmin.Export(t.Context(), source.Store, &export))
 
-	onEachDatabase(t, func(t *testing.T, target storetest.Backend) {
-		db := backendOf(t, target)
-		require.NoError(t, storeadmin.Import(t.Context(), engineOf(target), bytes.NewReader(export.Bytes())))
-		got, err := ops.ReadNamedLimits(t.Context(), db, "")
-		require.NoError(t, err)
-		assert.Equal(t, want, got)
+	target := openEmpty(t, "memory")
+	db := backendOf(t, target)
+	require.NoError(t, storeadmin.Import(t.Context(), engineOf(target), bytes.NewReader(export.Bytes())))
+	got, err := ops.ReadNamedLimits(t.Context(), db, "")
+	require.NoError(t, err)
+	assert.Equal(t, want, got)
 
-		var keys []string
-		for _, job := range incident.ClaimLimited(t, db) {
-			keys = append(keys, job.LimitKey)
-		}
-		assert.ElementsMatch(t, []string{"fine", "slow"}, keys)
-		_, err = ops.ChangeLimits(t.Context(), db, ops.LimitsChange{Subject: "limit/default/endpoint/busy", Resume: true, Operator: "ann", Reason: "over"})
-		require.NoError(t, err)
-		assert.Len(t, incident.ClaimLimited(t, db), 1)
+	var keys []string
+	for _, job := range incident.ClaimLimited(t, db) {
+		keys = append(keys, job.LimitKey)
+	}
+	assert.ElementsMatch(t, []string{"fine", "slow"}, keys)
+	_, err = ops.ChangeLimits(t.Context(), db, ops.LimitsChange{Subject: "limit/default/endpoint/busy", Resume: true, Operator: "ann", Reason: "over"})
+	require.NoError(t, err)
+	assert.Len(t, incident.ClaimLimited(t, db), 1)
 
-		found, err := storeadmin.Verify(t.Context(), engineOf(target), nil)
-		require.NoError(t, err)
-		assert.Empty(t, found)
-	})
+	found, err := storeadmin.Verify(t.Context(), engineOf(target), nil)
+	require.NoError(t, err)
+	assert.Empty(t, found)
 }

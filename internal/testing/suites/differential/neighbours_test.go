@@ -9,10 +9,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -80,15 +78,9 @@ func TestHeldRecordsHoldUpNobodyElse(t *testing.T) {
 			},
 		},
 	}
-	for name, h := range map[string]storetest.Harness{"postgres": postgresHarness(serverenv.Postgres.Address(t)), "mongo": mongoHarness(serverenv.Mongo.Address(t))} {
-		opener := h.New(t)
-		open := func() store.Backend {
-			b, err := opener(t.Context(), storetest.OpenOptions{})
-			require.NoError(t, err)
-			t.Cleanup(func() { assert.NoError(t, b.Close()) })
-			return b.(store.Backend)
-		}
-		db, other := open(), open()
+	for _, name := range []string{"postgres", "mongo"} {
+		open := newOpener(t, name)
+		db, other := backendOf(t, openStore(t, open, nil)), backendOf(t, openStore(t, open, nil))
 		_, err := db.RegisterEventTypes(t.Context(), types("noted"))
 		require.NoError(t, err)
 		for what, c := range cases {

@@ -260,7 +260,7 @@ func TestRowsThatSQLInsertsFollowTheImportedOnes(t *testing.T) {
 	t.Parallel()
 	source := memory.New().Store
 	incident.InsertRows(t, source, 0, incident.Row{"id": "a", "number": int64(1)}, incident.Row{"id": "b", "number": int64(2)})
-	for name, c := range consoles(t) {
+	for name, c := range newConsoles(t) {
 		require.NoError(t, storeadmin.Import(t.Context(), port.Of(c.db).Engine().(engine.Store), strings.NewReader(exportOf(t, source))), name)
 		_, inserted := c.query(t, "INSERT INTO "+c.tables+"new_jobs (kind, id, payload) VALUES ('mail', 'c', '1') RETURNING number")
 		assert.Equal(t, [][]string{{"1"}}, inserted, name)

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"html"
-	"io"
 	"maps"
 	"net/http"
 	"net/http/httptest"
@@ -23,14 +22,12 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
-	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/command"
 	web "github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -38,7 +35,7 @@ import (
 // The pages, the command, the lists, health and the views all show what the books say. The tests of observe/otel do that for the metrics.
 func TestNumbersAgreeAfterRandomIncidents(t *testing.T) {
 	t.Parallel()
-	for i, backend := range []string{"memory", "sqlite", "postgres", "mongo"} {
+	for i, backend := range allBackends {
 		rounds := 1
 		if backend == "memory" {
 			rounds = 3
@@ -85,22 +82,6 @@ func TestEveryNumberSaysThatCountingHasStopped(t *testing.T) {
 	} {
 		assert.Regexp(t, want, text)
 	}
-}
-
-// openConsole returns a store. Its query is nil if the backend has no views.
-func openConsole(t *testing.T, backend string, clock countersign.Clock) console {
-	t.Helper()
-	harness := memoryHarness()
-	switch backend {
-	case "sqlite", "postgres":
-		return consolesAt(t, clock)[backend]
-	case "mongo":
-		harness = mongoHarness(serverenv.Mongo.Address(t))
-	}
-	db, err := harness.New(t)(t.Context(), storetest.OpenOptions{Clock: clock})
-	require.NoError(t, err)
-	t.Cleanup(func() { assert.NoError(t, db.(io.Closer).Close()) })
-	return console{db: db.(store.Backend)}
 }
 
 // pagesOf returns a function that gets a page of the console.

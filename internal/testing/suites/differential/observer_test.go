@@ -9,12 +9,10 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
-	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -23,20 +21,10 @@ import (
 // written once, although many deliveries fail after they have written, and runners change.
 func TestTxObserver(t *testing.T) {
 	t.Parallel()
-	open := func(t *testing.T, h storetest.Harness) storetest.Backend {
-		db, err := h.New(t)(t.Context(), storetest.OpenOptions{})
-		require.NoError(t, err)
-		t.Cleanup(func() { assert.NoError(t, db.Close()) })
-		return db
-	}
-	t.Run("memory", func(t *testing.T) { observeInTx[*memory.Tx](t, open(t, memoryHarness()).(*memory.Store)) })
-	t.Run("sqlite", func(t *testing.T) { observeInTx[*sqlite.Tx](t, open(t, sqliteHarness()).(*sqlite.Store)) })
-	t.Run("postgres", func(t *testing.T) {
-		observeInTx[*postgres.Tx](t, open(t, postgresHarness(serverenv.Postgres.Address(t))).(*postgres.Store))
-	})
-	t.Run("mongo", func(t *testing.T) {
-		observeInTx[*mongo.Tx](t, open(t, mongoHarness(serverenv.Mongo.Address(t))).(*mongo.Store))
-	})
+	t.Run("memory", func(t *testing.T) { observeInTx[*memory.Tx](t, openEmpty(t, "memory").(*memory.Store)) })
+	t.Run("sqlite", func(t *testing.T) { observeInTx[*sqlite.Tx](t, openEmpty(t, "sqlite").(*sqlite.Store)) })
+	t.Run("postgres", func(t *testing.T) { observeInTx[*postgres.Tx](t, openEmpty(t, "postgres").(*postgres.Store)) })
+	t.Run("mongo", func(t *testing.T) { observeInTx[*mongo.Tx](t, openEmpty(t, "mongo").(*mongo.Store)) })
 }
 
 type tx interface {

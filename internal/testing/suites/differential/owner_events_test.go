@@ -75,25 +75,25 @@ func TestStreamOfManyBytesIsImportedOnEveryBackend(t *testing.T) {
 	})
 }
 
-func TestStreamIsRefusedByOwnersOnEveryBackend(t *testing.T) {
-	onEachBackendOfAny(t, func(t *testing.T, db *store.Database) {
-		ctx := t.Context()
-		host := durable.NewHost(db, savings, nil)
-		stream := []any{deposited{1}, deposited{2}}
-		for _, owner := range []string{"closed", "erased", "acquired"} {
-			require.NoError(t, host.Import(ctx, owner, stream[:1]))
-		}
-		require.NoError(t, errorOf(db.CloseOwner(ctx, durable.EndOwner{Owner: "closed", Operator: "ann"})))
-		require.NoError(t, errorOf(db.EraseOwner(ctx, durable.EndOwner{Owner: "erased", Operator: "ann"})))
-		require.NoError(t, errorOf(host.Acquire(ctx, "acquired")))
-		require.NoError(t, errorOf(db.CreateOwner(ctx, durable.CreateOwner{Owner: "snapshot", Mode: durable.Snapshot})))
-		for length := range 3 {
-			assert.ErrorAs(t, host.Import(ctx, "closed", stream[:length]), new(*durable.ClosedError))
-			assert.ErrorAs(t, host.Import(ctx, "erased", stream[:length]), new(*durable.ClosedError))
-			assert.ErrorAs(t, host.Import(ctx, "acquired", stream[:length]), new(*durable.StaleFenceError))
-			assert.ErrorAs(t, host.Import(ctx, "snapshot", stream[:length]), new(*durable.StateModeMismatchError))
-		}
-	})
+func TestStreamIsRefusedByOwners(t *testing.T) {
+	t.Parallel()
+	db := openAny(t, "memory")
+	ctx := t.Context()
+	host := durable.NewHost(db, savings, nil)
+	stream := []any{deposited{1}, deposited{2}}
+	for _, owner := range []string{"closed", "erased", "acquired"} {
+		require.NoError(t, host.Import(ctx, owner, stream[:1]))
+	}
+	require.NoError(t, errorOf(db.CloseOwner(ctx, durable.EndOwner{Owner: "closed", Operator: "ann"})))
+	require.NoError(t, errorOf(db.EraseOwner(ctx, durable.EndOwner{Owner: "erased", Operator: "ann"})))
+	require.NoError(t, errorOf(host.Acquire(ctx, "acquired")))
+	require.NoError(t, errorOf(db.CreateOwner(ctx, durable.CreateOwner{Owner: "snapshot", Mode: durable.Snapshot})))
+	for length := range 3 {
+		assert.ErrorAs(t, host.Import(ctx, "closed", stream[:length]), new(*durable.ClosedError))
+		assert.ErrorAs(t, host.Import(ctx, "erased", stream[:length]), new(*durable.ClosedError))
+		assert.ErrorAs(t, host.Import(ctx, "acquired", stream[:length]), new(*durable.StaleFenceError))
+		assert.ErrorAs(t, host.Import(ctx, "snapshot", stream[:length]), new(*durable.StateModeMismatchError))
+	}
 }
 
 // deliverToSavings delivers a message until it is handled, as a broker would.

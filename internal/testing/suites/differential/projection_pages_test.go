@@ -12,10 +12,8 @@ import (
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/release/peer"
-	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -119,10 +117,7 @@ func TestProjectionPagesOfLargeRecords(t *testing.T) {
 // The feed can't number an owner that a transaction has locked, although its earlier commit counts.
 func TestWaitCaughtUpWaitsForALockedOwner(t *testing.T) {
 	ctx := t.Context()
-	dsn := serverenv.Postgres.Address(t)
-	db, err := store.Any(postgres.Open(ctx, dsn, &postgres.Options{Schema: newSchema(t, dsn)}))
-	require.NoError(t, err)
-	defer db.Close()
+	db := openAny(t, "postgres")
 	rows := newPagedRows(t, db)
 	require.NoError(t, errorOf(bookSavings(ctx, db, "account-1", "1", deposited{1})))
 	require.NoError(t, db.InTx(ctx, func(inTx context.Context, tx store.Tx) error {

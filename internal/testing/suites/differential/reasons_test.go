@@ -30,7 +30,7 @@ func inEachViewedStore(t *testing.T, behind time.Duration, test func(t *testing.
 			// The fraction would be rounded up to the next second, and the zone shows whether stored times are read with theirs.
 			start := time.Now().Add(-behind).Truncate(time.Second).Add(-100 * time.Microsecond)
 			clock := &movedClock{start.In(time.FixedZone("", 2*60*60))}
-			test(t, consolesAt(t, clock)[name], clock)
+			test(t, openConsole(t, name, clock), clock)
 		})
 	}
 }

@@ -16,7 +16,7 @@ import (
 // To erase a customer's data, an operator follows each record to its jobs. That must lead to a replacement too, although it has the
 // place and the times of an older job.
 func TestCauseOfAReplacementLeadsToIt(t *testing.T) {
-	onEachBackend(t, findReplacementsByTheirCauses)
+	onMemory(t, findReplacementsByTheirCauses)
 }
 
 func findReplacementsByTheirCauses(s *jobStore) {

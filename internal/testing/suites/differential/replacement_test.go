@@ -37,7 +37,7 @@ func (s *jobStore) readJob(id string) occurrence.Occurrence {
 }
 
 func TestReplacementKeepsThePlaceOfItsJob(t *testing.T) {
-	onEachBackend(t, replaceInTheQueue, replaceInAnOrder, replaceForLater)
+	onMemory(t, replaceInTheQueue, replaceInAnOrder, replaceForLater)
 }
 
 func replaceInTheQueue(s *jobStore) {

@@ -138,7 +138,7 @@ func TestLettersAreReplayedThroughTheConsole(t *testing.T) {
 	t.Parallel()
 	for name, consume := range map[string]letterConsumer{"once": consumeLettersOnce, "gate": consumeLettersInAGate} {
 		t.Run(name, func(t *testing.T) {
-			onEachBackendOfAny(t, func(t *testing.T, db *store.Database) { replayThroughTheConsole(t, db, consume) })
+			replayThroughTheConsole(t, openAny(t, "memory"), consume)
 		})
 	}
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
@@ -35,15 +34,10 @@ import (
 // So an appender that has noticed waits for the other one and for the observer.
 func TestOlderCopyIsRestoredUnderRunningCallers(t *testing.T) {
 	t.Parallel()
-	for name, h := range map[string]storetest.Harness{
-		"sqlite": sqliteHarness(), "postgres": postgresHarness(serverenv.Postgres.Address(t)), "mongo": mongoHarness(serverenv.Mongo.Address(t)),
-	} {
-		t.Run(name, func(t *testing.T) {
+	for _, backend := range []string{"sqlite", "postgres", "mongo"} {
+		t.Run(backend, func(t *testing.T) {
 			t.Parallel()
-			b, err := h.New(t)(t.Context(), storetest.OpenOptions{})
-			require.NoError(t, err)
-			t.Cleanup(func() { assert.NoError(t, b.Close()) })
-			newRestored(t, engineOf(b)).run()
+			newRestored(t, engineOf(openEmpty(t, backend))).run()
 		})
 	}
 }

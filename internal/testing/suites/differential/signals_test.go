@@ -32,7 +32,7 @@ func TestSignalsAgree(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			// The views read the real clock, so the story ends now. Their times have milliseconds.
 			clock := &movedClock{time.Now().Add(-neglect.Duration).Truncate(time.Second)}
-			c := consolesAt(t, clock)[name]
+			c := openConsole(t, name, clock)
 			want, err := neglect.Fill(t.Context(), c.db, clock.Now(), clock.advance)
 			require.NoError(t, err)
 			overview, err := ops.ReadOverview(t.Context(), c.db)
@@ -50,7 +50,7 @@ func TestSignalsAgree(t *testing.T) {
 func TestViewIsTooCheapToBeCompiled(t *testing.T) {
 	t.Parallel()
 	const jitAboveCost = 100_000
-	c := consoles(t)["postgres"]
+	c := newPostgresConsole(t)
 	_, plan := c.query(t, "EXPLAIN SELECT * FROM "+c.tables+"unfinished_work")
 	_, total, _ := strings.Cut(plan[0][0], "..")
 	cost, err := strconv.ParseFloat(strings.Fields(total)[0], 64)

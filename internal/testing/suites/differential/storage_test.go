@@ -16,9 +16,9 @@ import (
 
 func TestEveryBackendShowsItsStorage(t *testing.T) {
 	t.Parallel()
-	for _, backend := range []string{"memory", "sqlite", "postgres", "mongo"} {
+	for _, backend := range allBackends {
 		t.Run(backend, func(t *testing.T) {
-			db := openConsole(t, backend, nil).db
+			db := backendOf(t, openStore(t, harnessOf(t, backend).New(t), nil)) // a borrowed database has old statistics
 			require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "mail"}, relay.Message{Kind: "mail"}))
 			incident.RunRetention(t, db.(retention.Store), retention.Policy{Effects: 240 * time.Hour})
 			storage, err := ops.ReadStorage(t.Context(), db)

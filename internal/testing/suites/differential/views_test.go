@@ -23,6 +23,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -43,17 +44,38 @@ type console struct {
 	query  func(t *testing.T, sql string) (columns []string, rows [][]string)
 }
 
-// consoles returns a store for each database with views. Their tables are not where they are by default.
+// consoles returns an empty store for each database with views.
 func consoles(t *testing.T) map[string]console {
 	t.Helper()
-	return consolesAt(t, nil)
+	return map[string]console{"postgres": openConsole(t, "postgres", nil), "sqlite": openConsole(t, "sqlite", nil)}
 }
 
-// consolesAt is like consoles, for stores with a clock of the test.
-func consolesAt(t *testing.T, clock countersign.Clock) map[string]console {
+// newConsoles is like consoles, but Postgres has new tables, which are not in the default schema.
+func newConsoles(t *testing.T) map[string]console {
+	t.Helper()
+	return map[string]console{"postgres": newPostgresConsole(t), "sqlite": openConsole(t, "sqlite", nil)}
+}
+
+// openConsole returns an empty store. Its query is nil if the backend has no views. clock can be nil.
+func openConsole(t *testing.T, backend string, clock countersign.Clock) console {
+	t.Helper()
+	switch backend {
+	case "sqlite":
+		return openSQLiteConsole(t, clock)
+	case "postgres":
+		return openPostgresConsole(t, reuse.PostgresAddress(t), postgres.DefaultSchema, clock)
+	}
+	return console{db: backendOf(t, openStore(t, newOpener(t, backend), clock))}
+}
+
+func newPostgresConsole(t *testing.T) console {
 	t.Helper()
 	dsn := serverenv.Postgres.Address(t)
-	schema := newSchema(t, dsn)
+	return openPostgresConsole(t, dsn, newSchema(t, dsn), nil)
+}
+
+func openPostgresConsole(t *testing.T, dsn, schema string, clock countersign.Clock) console {
+	t.Helper()
 	server, err := postgres.Open(t.Context(), dsn, &postgres.Options{Schema: schema, Clock: clock})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, server.Close()) })
@@ -62,20 +84,21 @@ func consolesAt(t *testing.T, clock countersign.Clock) map[string]console {
 	t.Cleanup(func() { assert.NoError(t, conn.Close(context.Background())) })
 	_, err = conn.Exec(t.Context(), "SET search_path = ''")
 	require.NoError(t, err)
+	return console{server, schema + ".", func(t *testing.T, query string) ([]string, [][]string) {
+		t.Helper()
+		return queryPostgres(t, conn, query)
+	}}
+}
 
+func openSQLiteConsole(t *testing.T, clock countersign.Clock) console {
+	t.Helper()
 	file, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "app.db"), &sqlite.Options{Prefix: "app_", Clock: clock})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, file.Close()) })
-	return map[string]console{
-		"postgres": {server, schema + ".", func(t *testing.T, query string) ([]string, [][]string) {
-			t.Helper()
-			return queryPostgres(t, conn, query)
-		}},
-		"sqlite": {file, "app_", func(t *testing.T, query string) ([]string, [][]string) {
-			t.Helper()
-			return querySQLite(t, file.DB(), query)
-		}},
-	}
+	return console{file, "app_", func(t *testing.T, query string) ([]string, [][]string) {
+		t.Helper()
+		return querySQLite(t, file.DB(), query)
+	}}
 }
 
 func queryPostgres(t *testing.T, conn *pgx.Conn, query string) (columns []string, all [][]string) {
@@ -325,7 +348,7 @@ func prepareMessages(t *testing.T, db store.Backend) {
 // The views of each database show what the Go API returns.
 func TestViewsShowWhatTheAPIReturns(t *testing.T) {
 	t.Parallel()
-	for name, c := range consoles(t) {
+	for name, c := range newConsoles(t) {
 		t.Run(name, func(t *testing.T) {
 			started := time.Now()
 			prepare(t, c.db)
@@ -612,7 +635,7 @@ func TestSubjectsInViews(t *testing.T) {
 // Postgres fails if it makes a text of other bytes than UTF-8, so the views must know them.
 func TestOnlyTextIsShownAsText(t *testing.T) {
 	t.Parallel()
-	c := consoles(t)["postgres"]
+	c := openConsole(t, "postgres", nil)
 	edges := []byte("a\t\x00\x01\x7f\x80\x8f\x90\x9f\xa0\xbf\xc0\xc1\xc2\xdf\xe0\xe1\xec\xed\xee\xef\xf0\xf1\xf3\xf4\xf5\xff")
 	var values []string
 	for _, first := range edges {
@@ -665,7 +688,7 @@ func TestQueriesOfTheGuide(t *testing.T) {
 	sections := strings.Split(string(guide), "\n## ")[1:]
 	block := regexp.MustCompile("(?s)```sql\n(.*?);\n```")
 	ago := regexp.MustCompile(`now\(\) - interval '(.*?)'`)
-	for name, c := range consoles(t) {
+	for name, c := range newConsoles(t) {
 		t.Run(name, func(t *testing.T) {
 			prepare(t, c.db)
 			// The views read the real clock. An hour more keeps the failed job waiting for its retry on a slow machine.

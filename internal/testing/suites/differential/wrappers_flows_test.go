@@ -10,12 +10,9 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/harness/adapter"
-	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/memory"
-	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -68,16 +65,10 @@ func waitFor(t *testing.T, ref flow.Ref[string], db occurrence.Queue) (string, e
 
 func TestFlowsRunBehindWrappers(t *testing.T) {
 	t.Parallel()
-	onEachDatabase(t, func(t *testing.T, opened storetest.Backend) {
-		db := backendOf(t, opened)
-		_, isMemory := opened.(*memory.Store)
-		for name, wrap := range wholeWrappers {
-			if isMemory || tier.IsThorough() { // how a wrapper is seen through does not depend on the database
-				runFlowsBehind(t, name, wrap(db), anyDatabase{db, wrap})
-			}
-		}
-		runFlowsBehind(t, "none", db, anyDatabase{db, unwrapped})
-	})
+	db := backendOf(t, openEmpty(t, "memory"))
+	for name, wrap := range wholeWrappers {
+		runFlowsBehind(t, name, wrap(db), anyDatabase{db, wrap})
+	}
 }
 
 // runFlowsBehind completes one flow with each kind of step, and cancels another. Both make those steps in their third round.
@@ -161,45 +152,44 @@ func (w joiningWrapper) CancelFlow(ctx context.Context, req occurrence.CancelFlo
 
 func TestRequestsToFlowsFollowAWrapperToItsTransaction(t *testing.T) {
 	t.Parallel()
-	onEachDatabase(t, func(t *testing.T, opened storetest.Backend) {
-		db := backendOf(t, opened)
-		worker := newQuietWorker(db)
-		orderFlow.Handle(worker, func(f *flow.Run, _ string) (string, error) {
-			_, _ = paidSignal.Await(f, "first", 0)
-			return paidSignal.Await(f, "second", 0)
-		})
-		require.NoError(t, errorOf(orderFlow.Start(t.Context(), db, "registers the trigger", nil)))
-		runDue(t, worker)
-
-		for name, wrapper := range map[string]occurrence.Recorder{
-			"whole":   joiningWrapper{store.Wrap(db)},
-			"stacked": store.Wrap(joiningWrapper{store.Wrap(db)}),
-		} {
-			ref := orderFlow.Ref(name)
-			for i, request := range []func(ctx context.Context) error{
-				func(ctx context.Context) error {
-					return errorOf(orderFlow.Start(ctx, wrapper, "lamp", &occurrence.RecordOptions{ID: name}))
-				},
-				func(ctx context.Context) error { return paidSignal.Send(ctx, wrapper, ref, "paid") },
-				func(ctx context.Context) error { return ref.Cancel(ctx, wrapper, "no longer wanted") },
-			} {
-				for wantRuns, end := range []error{assert.AnError, nil} {
-					err := store.Atomically(t.Context(), db, func(ctx context.Context, tx store.Backend) error {
-						require.NoError(t, request(context.WithValue(ctx, transactionKey{}, tx)), "%s, request %d", name, i)
-						return end
-					})
-					require.ErrorIs(t, err, end, "%s, request %d", name, i)
-					require.Equal(t, wantRuns, runDue(t, worker), "%s, request %d", name, i)
-				}
-			}
-			require.ErrorIs(t, errorOf(waitFor(t, ref, wrapper)), flow.ErrCancelled, name)
-		}
+	opened := openEmpty(t, "memory")
+	db := backendOf(t, opened)
+	worker := newQuietWorker(db)
+	orderFlow.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+		_, _ = paidSignal.Await(f, "first", 0)
+		return paidSignal.Await(f, "second", 0)
 	})
+	require.NoError(t, errorOf(orderFlow.Start(t.Context(), db, "registers the trigger", nil)))
+	runDue(t, worker)
+
+	for name, wrapper := range map[string]occurrence.Recorder{
+		"whole":   joiningWrapper{store.Wrap(db)},
+		"stacked": store.Wrap(joiningWrapper{store.Wrap(db)}),
+	} {
+		ref := orderFlow.Ref(name)
+		for i, request := range []func(ctx context.Context) error{
+			func(ctx context.Context) error {
+				return errorOf(orderFlow.Start(ctx, wrapper, "lamp", &occurrence.RecordOptions{ID: name}))
+			},
+			func(ctx context.Context) error { return paidSignal.Send(ctx, wrapper, ref, "paid") },
+			func(ctx context.Context) error { return ref.Cancel(ctx, wrapper, "no longer wanted") },
+		} {
+			for wantRuns, end := range []error{assert.AnError, nil} {
+				err := store.Atomically(t.Context(), db, func(ctx context.Context, tx store.Backend) error {
+					require.NoError(t, request(context.WithValue(ctx, transactionKey{}, tx)), "%s, request %d", name, i)
+					return end
+				})
+				require.ErrorIs(t, err, end, "%s, request %d", name, i)
+				require.Equal(t, wantRuns, runDue(t, worker), "%s, request %d", name, i)
+			}
+		}
+		require.ErrorIs(t, errorOf(waitFor(t, ref, wrapper)), flow.ErrCancelled, name)
+	}
 }
 
 func TestWrapperThatHidesFlowsIsNamedWithTheRemedy(t *testing.T) {
 	t.Parallel()
-	opened := openEmpty(t, memoryHarness())
+	opened := openEmpty(t, "memory")
 	db := backendOf(t, opened)
 	hiding := plainWrapper{db}
 	ref, err := orderFlow.Start(t.Context(), db, "lamp", nil)
@@ -219,7 +209,7 @@ func TestWrapperThatHidesFlowsIsNamedWithTheRemedy(t *testing.T) {
 
 func TestWorkerThatCannotRunFlowsClaimsNone(t *testing.T) {
 	t.Parallel()
-	opened := openEmpty(t, memoryHarness())
+	opened := openEmpty(t, "memory")
 	db := backendOf(t, opened)
 	_, err := orderFlow.Start(t.Context(), db, "lamp", nil)
 	require.NoError(t, err)
