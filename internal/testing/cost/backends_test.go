@@ -204,6 +204,15 @@ func (m *meteredDB) wholeCostOf(f func()) wholeCost {
 	return wholeCost{read, size{m.writtenRows.Load(), m.writtenBytes.Load()}, m.commits.Load()}
 }
 
+// onMemoryAndMongo is for a test that counts the statements of batched reads. Only MongoDB's driver can turn one call
+// into a query for each look-up.
+func onMemoryAndMongo(t *testing.T, test func(t *testing.T, db *meteredDB)) {
+	for _, backend := range []string{"memory", "mongo"} {
+		t.Run(backend, func(t *testing.T) { test(t, openMetered(t, backend)) })
+	}
+}
+
+// onEachBackend is for a test whose subject depends on the database. What the engine asks for is counted on memory.
 func onEachBackend(t *testing.T, test func(t *testing.T, db *meteredDB)) {
 	for _, backend := range allBackends {
 		t.Run(backend, func(t *testing.T) { test(t, openMetered(t, backend)) })

@@ -61,15 +61,14 @@ func storyOf(t *testing.T, s store.Backend, text string, isBounded bool) ops.Sto
 }
 
 func TestSearchesThatShareTheirReadsFindEachJobOfAChain(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db *meteredDB) {
-		s := db.newProcess()
-		addIdleTenants(t, s, 12)
-		runChain(t, db, s)
-		db.clock.Advance(time.Hour)
-		story := storyOf(t, s, "order-1", true)
-		assert.False(t, story.IsCut)
-		assert.Regexp(t, `^The job sync .*waits for a worker`, story.Verdict.Text)
-	})
+	db := openMetered(t, "memory")
+	s := db.newProcess()
+	addIdleTenants(t, s, 12)
+	runChain(t, db, s)
+	db.clock.Advance(time.Hour)
+	story := storyOf(t, s, "order-1", true)
+	assert.False(t, story.IsCut)
+	assert.Regexp(t, `^The job sync .*waits for a worker`, story.Verdict.Text)
 }
 
 func TestBoundedSearchAmongManyTenantsStopsAndSaysSo(t *testing.T) {

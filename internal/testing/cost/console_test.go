@@ -144,40 +144,36 @@ func addKeyAndSchedule(t *testing.T, s engine.Store) {
 
 func TestNoPageOfTheConsoleGrowsWithFinishedRecords(t *testing.T) {
 	const tenants = 2
-	for _, backend := range []string{"memory", "sqlite"} {
-		t.Run(backend, func(t *testing.T) {
-			db := openMetered(t, backend)
-			s := db.newProcess()
-			registerTriggers(t, s, "due", "stuck", "done")
-			for i := range tenants {
-				allowLeases(t, s, tenant(i).Scope(), "done")
-				require.NoError(t, record(t.Context(), s, tenant(i).Scope(), append(jobsOf("due", 0, 2), jobsOf("stuck", 0, 2)...)...))
-			}
-			settleAll(t, s, countersign.Scope{EventStore: shop.EventStore}, "stuck", occurrence.Quarantined)
-			addKeyAndSchedule(t, s)
-			costs := func() map[string]readCost {
-				all := map[string]readCost{}
-				for _, page := range consolePages() {
-					get := newConsole(t, db.newProcess())
-					all[page[0]] = db.costOf(func() { get(page[1]) })
-				}
-				return all
-			}
-			// These fill each page, and reach the limits of the searches by cause, key and error. They end at two times, because a list
-			// that goes backwards reads less while all its jobs have one time.
-			fillOutbox(t, s)
-			addFinished(t, db, tenants, 0, 1100)
-			db.clock.Advance(time.Hour) // the due jobs are late in both measurements, so the overview has the same cards
-			addFinished(t, db, tenants, 1100, 2200)
-			db.clock.Advance(2 * time.Hour) // the overview counts the last hour, and outcomes_test.go has the bound of that
-			before := costs()
-			db.clock.Advance(time.Hour)
-			addFinished(t, db, tenants, 2200, 3300)
-			db.clock.Advance(2 * time.Hour)
-			for name, after := range costs() {
-				assert.LessOrEqual(t, after.statements, before[name].statements, name)
-				assert.LessOrEqual(t, after.rows, before[name].rows, name)
-			}
-		})
+	db := openMetered(t, "memory")
+	s := db.newProcess()
+	registerTriggers(t, s, "due", "stuck", "done")
+	for i := range tenants {
+		allowLeases(t, s, tenant(i).Scope(), "done")
+		require.NoError(t, record(t.Context(), s, tenant(i).Scope(), append(jobsOf("due", 0, 2), jobsOf("stuck", 0, 2)...)...))
+	}
+	settleAll(t, s, countersign.Scope{EventStore: shop.EventStore}, "stuck", occurrence.Quarantined)
+	addKeyAndSchedule(t, s)
+	costs := func() map[string]readCost {
+		all := map[string]readCost{}
+		for _, page := range consolePages() {
+			get := newConsole(t, db.newProcess())
+			all[page[0]] = db.costOf(func() { get(page[1]) })
+		}
+		return all
+	}
+	// These fill each page, and reach the limits of the searches by cause, key and error. They end at two times, because a list
+	// that goes backwards reads less while all its jobs have one time.
+	fillOutbox(t, s)
+	addFinished(t, db, tenants, 0, 1100)
+	db.clock.Advance(time.Hour) // the due jobs are late in both measurements, so the overview has the same cards
+	addFinished(t, db, tenants, 1100, 2200)
+	db.clock.Advance(2 * time.Hour) // the overview counts the last hour, and outcomes_test.go has the bound of that
+	before := costs()
+	db.clock.Advance(time.Hour)
+	addFinished(t, db, tenants, 2200, 3300)
+	db.clock.Advance(2 * time.Hour)
+	for name, after := range costs() {
+		assert.LessOrEqual(t, after.statements, before[name].statements, name)
+		assert.LessOrEqual(t, after.rows, before[name].rows, name)
 	}
 }

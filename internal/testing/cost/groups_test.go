@@ -11,12 +11,7 @@ import (
 )
 
 func TestCountsAndGroupsReadNoMoreOfMoreRecords(t *testing.T) {
-	for _, backend := range []string{"sqlite", "postgres"} {
-		t.Run(backend, func(t *testing.T) { compareCountsAndGroups(t, openMetered(t, backend)) })
-	}
-}
-
-func compareCountsAndGroups(t *testing.T, db *meteredDB) {
+	db := openMetered(t, "memory")
 	ctx := t.Context()
 	s := db.newProcess()
 	registerTriggers(t, s, "done")

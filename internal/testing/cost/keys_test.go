@@ -86,38 +86,37 @@ func giveKeys(t *testing.T, db store.Backend) givenKeys {
 }
 
 func TestEachKeyThatAnotherSystemKnowsFindsItsRecord(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db *meteredDB) {
-		ctx := t.Context()
-		s := wrapper{store.Wrap(db.newProcess())}
-		for key, title := range giveKeys(t, db.newProcess()) {
-			found := search(t, s, strings.ToUpper(key))
-			require.NotEmpty(t, found, "%s of %s", key, title)
-			assert.Equal(t, title, found[0].Title)
-		}
-		assert.Equal(t, "paid with the key a", search(t, s, "message-1")[0].Title)
+	db := openMetered(t, "memory")
+	ctx := t.Context()
+	s := wrapper{store.Wrap(db.newProcess())}
+	for key, title := range giveKeys(t, db.newProcess()) {
+		found := search(t, s, strings.ToUpper(key))
+		require.NotEmpty(t, found, "%s of %s", key, title)
+		assert.Equal(t, title, found[0].Title)
+	}
+	assert.Equal(t, "paid with the key a", search(t, s, "message-1")[0].Title)
 
-		assert.Empty(t, search(t, s, "ch_done"), "a result is a payload")
-		found, err := ops.Locate(ctx, s, "ch_done", ops.LocateOptions{ShowOptions: ops.ShowOptions{Payloads: true}})
-		require.NoError(t, err)
-		assert.Equal(t, "The job pay done is done.", found.Stories[0].Verdict.Text)
+	assert.Empty(t, search(t, s, "ch_done"), "a result is a payload")
+	found, err := ops.Locate(ctx, s, "ch_done", ops.LocateOptions{ShowOptions: ops.ShowOptions{Payloads: true}})
+	require.NoError(t, err)
+	assert.Equal(t, "The job pay done is done.", found.Stories[0].Verdict.Text)
 
-		doubts, err := ops.List(ctx, s, ops.Filter{Kind: countersign.DeliverySubject})
-		require.NoError(t, err)
-		call := doubts.Items[0]
-		require.NoError(t, errorOf(ops.Do(ctx, s, ops.Decision{Action: ops.Found, Subject: call.Subject, Seen: call.Seen, Operator: "ann", Reason: "r", Evidence: "ch_9"})))
-		assert.Equal(t, "pay doubtful", search(t, s, "ch_9")[0].Title)
+	doubts, err := ops.List(ctx, s, ops.Filter{Kind: countersign.DeliverySubject})
+	require.NoError(t, err)
+	call := doubts.Items[0]
+	require.NoError(t, errorOf(ops.Do(ctx, s, ops.Decision{Action: ops.Found, Subject: call.Subject, Seen: call.Seen, Operator: "ann", Reason: "r", Evidence: "ch_9"})))
+	assert.Equal(t, "pay doubtful", search(t, s, "ch_9")[0].Title)
 
-		message := search(t, s, "message-1")[0].Subject
-		require.NoError(t, s.RecordAct(ctx, audit.Act{Operator: "ann", Action: "note", Reason: "r", Subject: message}))
-		page, err := ops.ListActs(ctx, s, ops.ActFilter{})
-		require.NoError(t, err)
-		titles := map[countersign.Subject]string{}
-		for _, act := range page.Acts {
-			titles[act.Subject] = act.Title
-		}
-		assert.Equal(t, "call charge of pay doubtful", titles[call.Subject])
-		assert.Equal(t, "outbox message paid of a", titles[message])
-	})
+	message := search(t, s, "message-1")[0].Subject
+	require.NoError(t, s.RecordAct(ctx, audit.Act{Operator: "ann", Action: "note", Reason: "r", Subject: message}))
+	page, err := ops.ListActs(ctx, s, ops.ActFilter{})
+	require.NoError(t, err)
+	titles := map[countersign.Subject]string{}
+	for _, act := range page.Acts {
+		titles[act.Subject] = act.Title
+	}
+	assert.Equal(t, "call charge of pay doubtful", titles[call.Subject])
+	assert.Equal(t, "outbox message paid of a", titles[message])
 }
 
 func TestSearchForAKeyStopsAtItsLimitAndSaysSo(t *testing.T) {

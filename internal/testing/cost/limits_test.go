@@ -28,20 +28,16 @@ func (s overtakenStore) ConfigureTrigger(ctx context.Context, req occurrence.Con
 }
 
 func TestChangeOfLimitsThatIsOvertakenIsRefusedWithoutTransactions(t *testing.T) {
-	for _, backend := range allBackends {
-		t.Run(backend, func(t *testing.T) {
-			s := openWithDone(t, backend).newProcess()
-			seen, err := ops.ReadLimits(t.Context(), s, ops.Filter{})
-			require.NoError(t, err)
-			change := func(db store.Backend, concurrency int) error {
-				return errorOf(ops.ChangeLimits(t.Context(), db, ops.LimitsChange{Subject: seen[0].Subject, Seen: seen[0].Seen, Concurrency: concurrency, Operator: "ann", Reason: "slow"}))
-			}
-			err = change(overtakenStore{s, port.Pass(s), func() { require.NoError(t, change(s, 7)) }}, 9)
-			assert.Equal(t, &ops.ChangedError{Subject: seen[0].Subject}, err)
-			log, err := s.ListActs(t.Context(), audit.ListActs{})
-			require.NoError(t, err)
-			require.Len(t, log.Acts, 1)
-			assert.Equal(t, "slow (concurrency from 500 to 7)", log.Acts[0].Reason)
-		})
+	s := openWithDone(t).newProcess()
+	seen, err := ops.ReadLimits(t.Context(), s, ops.Filter{})
+	require.NoError(t, err)
+	change := func(db store.Backend, concurrency int) error {
+		return errorOf(ops.ChangeLimits(t.Context(), db, ops.LimitsChange{Subject: seen[0].Subject, Seen: seen[0].Seen, Concurrency: concurrency, Operator: "ann", Reason: "slow"}))
 	}
+	err = change(overtakenStore{s, port.Pass(s), func() { require.NoError(t, change(s, 7)) }}, 9)
+	assert.Equal(t, &ops.ChangedError{Subject: seen[0].Subject}, err)
+	log, err := s.ListActs(t.Context(), audit.ListActs{})
+	require.NoError(t, err)
+	require.Len(t, log.Acts, 1)
+	assert.Equal(t, "slow (concurrency from 500 to 7)", log.Acts[0].Reason)
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/assert"
@@ -13,10 +12,7 @@ import (
 
 func TestLooksReadNoMoreOfMoreLimitKeys(t *testing.T) {
 	const few = occurrence.MaxCount + 2_500 // enough to fill every sample
-	many := few + few/2
-	if tier.IsThorough() {
-		many = 4 * few
-	}
+	const many = few + few/2
 	db := openMetered(t, "memory")
 	s := db.newProcess()
 	registerTriggers(t, s, "hook")

@@ -55,12 +55,7 @@ func story(t testing.TB, s store.Backend, subject countersign.Subject) ops.Story
 
 // The story is that of a job which has run all the time in which the other jobs and the acts were recorded.
 func TestOperationsReadNoMoreOfMoreFinishedRecords(t *testing.T) {
-	for _, backend := range []string{"sqlite", "postgres"} {
-		t.Run(backend, func(t *testing.T) { compareFinishedRecords(t, openMetered(t, backend)) })
-	}
-}
-
-func compareFinishedRecords(t *testing.T, db *meteredDB) {
+	db := openMetered(t, "memory")
 	ctx := t.Context()
 	s := db.newProcess()
 	registerTriggers(t, s, "done", "long", "caused")
@@ -124,7 +119,7 @@ func TestPageOfTriggersCountsOnlyItsQueues(t *testing.T) {
 
 // Each tenant has something of every kind. A job of the application has a receipt in each.
 func TestListsAndStoriesShareTheirReadsAmongTenants(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db *meteredDB) {
+	onMemoryAndMongo(t, func(t *testing.T, db *meteredDB) {
 		ctx := t.Context()
 		s := db.newProcess()
 		application := countersign.Application(shop.EventStore)

@@ -21,7 +21,7 @@ import (
 
 // Each tenant has jobs with an order key, a schedule, an observer and a projection, and all are behind.
 func TestOverviewReadsTenantsInBatches(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db *meteredDB) {
+	onMemoryAndMongo(t, func(t *testing.T, db *meteredDB) {
 		ctx := t.Context()
 		s := db.newProcess()
 		registerTriggers(t, s, "t")

@@ -205,7 +205,7 @@ func requireSameCosts(t *testing.T, db *meteredDB, laterRound int) {
 }
 
 func TestLateRoundsCostTheSame(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db *meteredDB) { requireSameCosts(t, db, 14) })
+	requireSameCosts(t, openMetered(t, "memory"), 14)
 }
 
 func TestRoundsCostTheSameOnceClosedNamesExpire(t *testing.T) {

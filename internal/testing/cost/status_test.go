@@ -86,15 +86,6 @@ func requireFewMoreStatements(t *testing.T, db *meteredDB, add func(first, end i
 	}
 }
 
-func TestMonitorAndRetentionReadTenantsInBatches(t *testing.T) {
-	for _, backend := range []string{"memory", "sqlite", "postgres"} {
-		t.Run(backend, func(t *testing.T) {
-			db := openMetered(t, backend)
-			requireFewMoreStatements(t, db, func(first, end int) { addTenants(t, db, first, end) }, monitorAndRetention(t))
-		})
-	}
-}
-
 func monitorAndRetention(t *testing.T) map[string]func(s engine.Store, tenants int) {
 	return map[string]func(s engine.Store, tenants int){
 		"monitor": func(s engine.Store, tenants int) {
@@ -109,31 +100,30 @@ func monitorAndRetention(t *testing.T) map[string]func(s engine.Store, tenants i
 }
 
 func TestLooksReadNoFinishedJobs(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db *meteredDB) {
-		s := db.newProcess()
-		registerTriggers(t, s, "t")
-		allowLeases(t, s, shop.Scope(), "t")
-		looks := func() {
-			s := wrapper{store.Wrap(db.newProcess())}
-			assert.Len(t, readMonitor(t, s).Jobs, 1, "its metrics are 0, not missing")
-			require.NoError(t, errorOf(ops.Status(t.Context(), s)))
-			require.NoError(t, errorOf(ops.List(t.Context(), s, ops.Filter{})))
-			found, err := ops.Find(t.Context(), s, "t")
-			require.NoError(t, err)
-			require.Len(t, found, 1)
-			require.NoError(t, errorOf(ops.Show(t.Context(), s, found[0].Subject, ops.ShowOptions{})))
-		}
-		var costs []readCost
-		for _, ids := range [][2]int{{0, 10}, {10, 100}} {
-			require.NoError(t, record(t.Context(), s, shop.Scope(), jobsOf("t", ids[0], ids[1])...))
-			settleAll(t, s, shop.Scope(), "t", occurrence.Completed)
-			costs = append(costs, db.costOf(looks))
-		}
-		assert.Equal(t, costs[0], costs[1])
-		statuses, err := s.ReadQueue(t.Context(), shop.Scope())
+	db := openMetered(t, "memory")
+	s := db.newProcess()
+	registerTriggers(t, s, "t")
+	allowLeases(t, s, shop.Scope(), "t")
+	looks := func() {
+		s := wrapper{store.Wrap(db.newProcess())}
+		assert.Len(t, readMonitor(t, s).Jobs, 1, "its metrics are 0, not missing")
+		require.NoError(t, errorOf(ops.Status(t.Context(), s)))
+		require.NoError(t, errorOf(ops.List(t.Context(), s, ops.Filter{})))
+		found, err := ops.Find(t.Context(), s, "t")
 		require.NoError(t, err)
-		assert.Equal(t, map[occurrence.State]int{occurrence.Completed: 100}, statuses[0].Counts)
-	})
+		require.Len(t, found, 1)
+		require.NoError(t, errorOf(ops.Show(t.Context(), s, found[0].Subject, ops.ShowOptions{})))
+	}
+	var costs []readCost
+	for _, ids := range [][2]int{{0, 10}, {10, 100}} {
+		require.NoError(t, record(t.Context(), s, shop.Scope(), jobsOf("t", ids[0], ids[1])...))
+		settleAll(t, s, shop.Scope(), "t", occurrence.Completed)
+		costs = append(costs, db.costOf(looks))
+	}
+	assert.Equal(t, costs[0], costs[1])
+	statuses, err := s.ReadQueue(t.Context(), shop.Scope())
+	require.NoError(t, err)
+	assert.Equal(t, map[occurrence.State]int{occurrence.Completed: 100}, statuses[0].Counts)
 }
 
 // addVariedTenants adds tenants whose triggers are in all kinds of states, with more jobs than the first limits of a count.

@@ -15,7 +15,7 @@ import (
 
 // Every third tenant also has a schedule and an observer.
 func TestOperationsReadTenantsInBatches(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db *meteredDB) {
+	onMemoryAndMongo(t, func(t *testing.T, db *meteredDB) {
 		ctx := t.Context()
 		add := func(first, end int) {
 			addTenants(t, db, first, end)

@@ -20,7 +20,7 @@ func isTimerDriven(ctx context.Context) bool { return runner.IsUrgent(ctx) }
 
 // On a loaded machine, any handler can be slow.
 func TestMeterCountsTheSameForASlowHandler(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db *meteredDB) {
+	onMemoryAndMongo(t, func(t *testing.T, db *meteredDB) {
 		s := db.newProcess()
 		job := occurrence.Define[bool]("job", occurrence.JobOptions{})
 		worker := occurrence.NewWorker(s, countersign.DefaultScope(), occurrence.WorkerOptions{})

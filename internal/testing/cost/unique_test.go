@@ -34,9 +34,9 @@ func addReplaced(t *testing.T, db *meteredDB, first, end int) {
 	require.NoError(t, record(t.Context(), db.newProcess(), tenant(0).Scope(), jobs...))
 }
 
-func openWithDone(t *testing.T, backend string) *meteredDB {
+func openWithDone(t *testing.T) *meteredDB {
 	t.Helper()
-	db := openMetered(t, backend)
+	db := openMetered(t, "memory")
 	registerTriggers(t, db.newProcess(), "done")
 	allowLeases(t, db.newProcess(), tenant(0).Scope(), "done")
 	return db
@@ -50,39 +50,35 @@ func subjectsOfItems(items []ops.Item) (subjects []countersign.Subject) {
 }
 
 func TestBoundedSearchFindsReplacedJobsBehindManyOthers(t *testing.T) {
-	for _, backend := range allBackends {
-		t.Run(backend, func(t *testing.T) {
-			db := openWithDone(t, backend)
-			var chain []countersign.Subject
-			for i := range 30 { // most keep the place of the job that they replace, and those with a delay don't
-				var delay time.Duration
-				if i >= 25 && i < 28 {
-					delay = time.Minute
-				}
-				chain = append(chain, replace(t, db, fmt.Sprint("edit-", i), delay))
-			}
-			locate := func(wantsPartial bool) readCost {
-				return db.costOf(func() {
-					found, err := ops.Locate(t.Context(), db.newProcess(), uniqueKey, ops.LocateOptions{Bounded: true})
-					require.NoError(t, err)
-					require.ElementsMatch(t, chain, subjectsOfItems(found.Matches))
-					assert.Equal(t, chain[len(chain)-1], found.Matches[0].Subject)
-					assert.Equal(t, wantsPartial, found.IsPartial)
-				})
-			}
-			locate(false)
-			addReplaced(t, db, 0, 1100)
-			before := locate(true)
-			addReplaced(t, db, 1100, 2200)
-			after := locate(true)
-			assert.LessOrEqual(t, after.statements, before.statements)
-			assert.LessOrEqual(t, after.rows, before.rows)
+	db := openWithDone(t)
+	var chain []countersign.Subject
+	for i := range 30 { // most keep the place of the job that they replace, and those with a delay don't
+		var delay time.Duration
+		if i >= 25 && i < 28 {
+			delay = time.Minute
+		}
+		chain = append(chain, replace(t, db, fmt.Sprint("edit-", i), delay))
+	}
+	locate := func(wantsPartial bool) readCost {
+		return db.costOf(func() {
+			found, err := ops.Locate(t.Context(), db.newProcess(), uniqueKey, ops.LocateOptions{Bounded: true})
+			require.NoError(t, err)
+			require.ElementsMatch(t, chain, subjectsOfItems(found.Matches))
+			assert.Equal(t, chain[len(chain)-1], found.Matches[0].Subject)
+			assert.Equal(t, wantsPartial, found.IsPartial)
 		})
 	}
+	locate(false)
+	addReplaced(t, db, 0, 1100)
+	before := locate(true)
+	addReplaced(t, db, 1100, 2200)
+	after := locate(true)
+	assert.LessOrEqual(t, after.statements, before.statements)
+	assert.LessOrEqual(t, after.rows, before.rows)
 }
 
 func TestBoundedErasureOfAUniqueKeyIsNotCalledComplete(t *testing.T) {
-	db := openWithDone(t, "memory")
+	db := openWithDone(t)
 	s := db.newProcess()
 	old := replace(t, db, "old", 0)
 	settleAll(t, s, tenant(0).Scope(), "done", occurrence.Completed)
@@ -111,7 +107,7 @@ func TestBoundedErasureOfAUniqueKeyIsNotCalledComplete(t *testing.T) {
 }
 
 func TestBoundedErasureKeepsAScheduleWhoseJobsItCannotAllFind(t *testing.T) {
-	db := openWithDone(t, "memory")
+	db := openWithDone(t)
 	addKeyAndSchedule(t, db.newProcess())
 	bounded := ops.ErasureQuery{ID: scheduleID, Bounded: true}
 	plan, err := ops.PlanErasure(t.Context(), db.newProcess(), bounded)

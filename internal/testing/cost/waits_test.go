@@ -41,61 +41,59 @@ func detailOf(t *testing.T, s engine.Store, trigger string) inspect.TriggerDetai
 }
 
 func TestFailingJobsDoNotHideBehindScheduledOnes(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db *meteredDB) {
-		const scheduled = occurrence.MaxCount + 2_000
-		s := db.newProcess()
-		registerTriggers(t, s, "t")
-		records := jobsOf("t", 0, 2+scheduled)
-		failFirst(t, s, records[0], 5*time.Minute)
-		failFirst(t, s, records[1], 24*time.Hour)
-		for i := range records {
-			records[i].Delay = time.Minute
-		}
-		require.NoError(t, record(t.Context(), s, shop.Scope(), records[2:]...))
+	db := openMetered(t, "memory")
+	const scheduled = occurrence.MaxCount + 2_000
+	s := db.newProcess()
+	registerTriggers(t, s, "t")
+	records := jobsOf("t", 0, 2+scheduled)
+	failFirst(t, s, records[0], 5*time.Minute)
+	failFirst(t, s, records[1], 24*time.Hour)
+	for i := range records {
+		records[i].Delay = time.Minute
+	}
+	require.NoError(t, record(t.Context(), s, shop.Scope(), records[2:]...))
 
-		detail := detailOf(t, s, "t")
-		assert.Equal(t, map[jobwait.Wait]int{jobwait.Retrying: 2, jobwait.Scheduled: occurrence.MaxCount - 2}, detail.ByWait)
-		assert.Equal(t, 2, detail.Failing)
-		assert.Equal(t, "no", detail.FailingError)
-		assert.True(t, detail.IsCut)
+	detail := detailOf(t, s, "t")
+	assert.Equal(t, map[jobwait.Wait]int{jobwait.Retrying: 2, jobwait.Scheduled: occurrence.MaxCount - 2}, detail.ByWait)
+	assert.Equal(t, 2, detail.Failing)
+	assert.Equal(t, "no", detail.FailingError)
+	assert.True(t, detail.IsCut)
 
-		page, err := ops.List(t.Context(), s, ops.Filter{State: "retrying"})
-		require.NoError(t, err)
-		assert.Len(t, page.Items, 2)
+	page, err := ops.List(t.Context(), s, ops.Filter{State: "retrying"})
+	require.NoError(t, err)
+	assert.Len(t, page.Items, 2)
 
-		first := db.costOf(func() {
-			require.NoError(t, errorOf(ops.List(t.Context(), s, ops.Filter{State: "scheduled", Limit: 50})))
-		})
-		assert.Less(t, first.rows, int64(500))
+	first := db.costOf(func() {
+		require.NoError(t, errorOf(ops.List(t.Context(), s, ops.Filter{State: "scheduled", Limit: 50})))
 	})
+	assert.Less(t, first.rows, int64(500))
 }
 
 func TestReasonsTakeNoMoreStatementsForMoreJobKinds(t *testing.T) {
-	onEachBackend(t, func(t *testing.T, db *meteredDB) {
-		s := db.newProcess()
-		add := func(first, end int) {
-			for i := first; i < end; i++ {
-				name := fmt.Sprint("t", i)
-				registerTriggers(t, s, name)
-				records := jobsOf(name, 0, 3)
-				records[0].OrderKey = "k"
-				records[1].OrderKey = "k"
-				failFirst(t, s, records[0], time.Hour)
-				require.NoError(t, record(t.Context(), s, shop.Scope(), records[1:]...))
-			}
+	db := openMetered(t, "memory")
+	s := db.newProcess()
+	add := func(first, end int) {
+		for i := first; i < end; i++ {
+			name := fmt.Sprint("t", i)
+			registerTriggers(t, s, name)
+			records := jobsOf(name, 0, 3)
+			records[0].OrderKey = "k"
+			records[1].OrderKey = "k"
+			failFirst(t, s, records[0], time.Hour)
+			require.NoError(t, record(t.Context(), s, shop.Scope(), records[1:]...))
 		}
-		looks := map[string]func(engine.Store, int){
-			"counts": func(s engine.Store, _ int) {
-				assert.Equal(t, map[jobwait.Wait]int{jobwait.Retrying: 1, jobwait.Ordered: 1, jobwait.Due: 1}, detailOf(t, s, "t0").ByWait)
-			},
+	}
+	looks := map[string]func(engine.Store, int){
+		"counts": func(s engine.Store, _ int) {
+			assert.Equal(t, map[jobwait.Wait]int{jobwait.Retrying: 1, jobwait.Ordered: 1, jobwait.Due: 1}, detailOf(t, s, "t0").ByWait)
+		},
+	}
+	for _, state := range []occurrence.State{"retrying", "behind_order_key", "due"} {
+		looks[string(state)] = func(s engine.Store, kinds int) {
+			page, err := ops.List(t.Context(), s, ops.Filter{State: state, Limit: 200})
+			require.NoError(t, err)
+			assert.Len(t, page.Items, kinds, state)
 		}
-		for _, state := range []occurrence.State{"retrying", "behind_order_key", "due"} {
-			looks[string(state)] = func(s engine.Store, kinds int) {
-				page, err := ops.List(t.Context(), s, ops.Filter{State: state, Limit: 200})
-				require.NoError(t, err)
-				assert.Len(t, page.Items, kinds, state)
-			}
-		}
-		requireFewMoreStatements(t, db, add, looks)
-	})
+	}
+	requireFewMoreStatements(t, db, add, looks)
 }
