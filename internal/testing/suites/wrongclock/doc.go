@@ -1,3 +1,3 @@
-// Package wrongclock tests on each backend how the engine recovers after the store's clock was wrong. What every backend must do
-// is in package storetest.
+// Package wrongclock tests how the engine recovers after the store's clock was wrong. What every backend must do is in
+// package storetest.
 package wrongclock

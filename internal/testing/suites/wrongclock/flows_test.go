@@ -38,40 +38,38 @@ func (w *world) work(worker *occurrence.Worker, rounds int, pause time.Duration)
 }
 
 func TestFlowThatWasHeldInAJumpBacksOff(t *testing.T) {
-	everywhere(t, "", func(w *world) {
-		runs := 0
-		worker := w.runFlowInAJump(func(*flow.Run, string) (string, error) {
-			runs++
-			return "", errors.New("a bug")
-		})
-		runs = 0
-		w.work(worker, 15, time.Minute)
-		assert.InDelta(w, 1.5, runs, 0.5, "once in ten minutes")
+	w := newWorld(t)
+	runs := 0
+	worker := w.runFlowInAJump(func(*flow.Run, string) (string, error) {
+		runs++
+		return "", errors.New("a bug")
 	})
+	runs = 0
+	w.work(worker, 15, time.Minute)
+	assert.InDelta(w, 1.5, runs, 0.5, "once in ten minutes")
 }
 
 func TestCallThatFellInDoubtInAJumpIsLookedUp(t *testing.T) {
-	everywhere(t, "", func(w *world) {
-		calls, lookUps, isFound := 0, 0, false
-		charge := func(context.Context, string) (string, error) {
-			calls++
-			return "", errors.New("connection reset")
-		}
-		find := func(context.Context, string) (string, bool, error) {
-			lookUps++
-			return "paid", isFound, nil
-		}
-		worker := w.runFlowInAJump(func(f *flow.Run, _ string) (string, error) { return flow.Call(f, "card", charge, find) })
-		lookUps = 0
-		w.work(worker, 15, time.Minute)
-		assert.InDelta(w, 1.5, lookUps, 0.5, "once in ten minutes")
+	w := newWorld(t)
+	calls, lookUps, isFound := 0, 0, false
+	charge := func(context.Context, string) (string, error) {
+		calls++
+		return "", errors.New("connection reset")
+	}
+	find := func(context.Context, string) (string, bool, error) {
+		lookUps++
+		return "paid", isFound, nil
+	}
+	worker := w.runFlowInAJump(func(f *flow.Run, _ string) (string, error) { return flow.Call(f, "card", charge, find) })
+	lookUps = 0
+	w.work(worker, 15, time.Minute)
+	assert.InDelta(w, 1.5, lookUps, 0.5, "once in ten minutes")
 
-		isFound = true
-		w.work(worker, 1, settled)
-		result, _, err := checkout.Ref("1").Result(w.Context(), w.db)
-		require.NoError(w, err)
-		assert.Equal(w, "paid", result)
-		assert.Equal(w, 1, calls)
-		assert.Empty(w, w.verify())
-	})
+	isFound = true
+	w.work(worker, 1, settled)
+	result, _, err := checkout.Ref("1").Result(w.Context(), w.db)
+	require.NoError(w, err)
+	assert.Equal(w, "paid", result)
+	assert.Equal(w, 1, calls)
+	assert.Empty(w, w.verify())
 }

@@ -45,7 +45,7 @@ func (w *world) scheduleWeekly(id string, missed occurrence.Missed) {
 
 func TestScheduleSaysThatItsTicksHaveRunEarly(t *testing.T) {
 	const told = "was recorded early"
-	everywhere(t, "all", func(w *world) {
+	inWorld(t, "all", func(w *world) {
 		w.scheduleWeekly("a", occurrence.MissedAll)
 		require.Empty(w, w.tickAfter(52*week))
 		require.Contains(w, w.tickAfter(-52*week), told)
@@ -59,20 +59,20 @@ func TestScheduleSaysThatItsTicksHaveRunEarly(t *testing.T) {
 		assert.Equal(w, 53, w.countWaiting())
 		assert.Empty(w, w.verify())
 	})
-	everywhere(t, "last", func(w *world) {
+	inWorld(t, "last", func(w *world) {
 		w.scheduleWeekly("a", occurrence.MissedLast)
 		require.Empty(w, w.tickAfter(52*week))
 		assert.Empty(w, w.tickAfter(-52*week))
 		assert.Contains(w, w.tickAfter(51*week), told)
 		assert.Empty(w, w.tickAfter(week))
 	})
-	everywhere(t, "behind", func(w *world) {
+	inWorld(t, "behind", func(w *world) {
 		w.scheduleWeekly("a", occurrence.MissedAll)
 		require.Empty(w, w.tickAfter(3*week))
 		w.tickAfter(-2 * week)
 		assert.Empty(w, w.tickAfter(2*week), "the clock is right again")
 	})
-	everywhere(t, "another id", func(w *world) {
+	inWorld(t, "another id", func(w *world) {
 		w.scheduleWeekly("a", occurrence.MissedAll)
 		w.tickAfter(52 * week)
 		w.tickAfter(-52 * week)
