@@ -10,17 +10,16 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/jackc/pgx/v5/stdlib"
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
-
 	"github.com/countersign/countersign/examples/sqlstore"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/storetest"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
-var runs = flag.Int("sweep.runs", 5, "how often each mutant of Postgres is tried")
+var runs = flag.Int("sweep.runs", 5, "how often a mutant of Postgres is tried at most")
 
 // onPostgres gives each case a schema of its own.
 func onPostgres(t *testing.T) func(*mutant) storetest.Harness {
@@ -66,8 +65,7 @@ func lockMutants(uses []use) (all []mutant) {
 // casesOfKeysAndRelays can find a dropped key or lock, although they are not in the group concurrency.
 var casesOfKeysAndRelays = regexp.MustCompile(`each_part_of_a_key|are_kept_apart|one_relay_at_a_time`)
 
-// These mutants need a race, so the test logs in how many runs each is found. A harmful one must be found in at least
-// one.
+// These mutants need a race, so a harmful one gets several runs to be found.
 func TestDroppedLocksAndKeysAreFound(t *testing.T) {
 	tier.Thorough(t)
 	harness := onPostgres(t)
@@ -89,16 +87,13 @@ func TestDroppedLocksAndKeysAreFound(t *testing.T) {
 				t.Logf("survives: %s", reason)
 				return
 			}
-			found := 0
-			finders := map[string]int{}
-			for range *runs {
+			for run := 1; run <= *runs; run++ {
 				if finder, _ := find(t, cases, m, harness(&m)); finder != "" {
-					found++
-					finders[finder]++
+					t.Logf("found by %s in run %d", finder, run)
+					return
 				}
 			}
-			t.Logf("found in %d of %d runs: %v", found, *runs, finders)
-			assert.Positive(t, found)
+			t.Errorf("no case has found the mutant in %d runs", *runs)
 		})
 	}
 	t.Logf("%d mutants", len(all))

@@ -6,10 +6,11 @@
 // the books exactly once.
 //
 // It runs on Postgres, through PgBouncer, with a synchronous standby, and on MongoDB, where the times are only logged.
-// CI runs a seeded sample, and allows for a crowded machine. This is the whole sweep, with its times:
+// CI runs a seeded sample, and allows for a crowded machine. make thorough runs the whole sweep on Postgres and MongoDB,
+// and all round trips of a larger sample on the other two. This is the whole sweep everywhere, with its times:
 //
 //	COUNTERSIGN_TEST_THOROUGH=1 go run ./internal/testservers -tmpfs -clusters -- \
-//		go test -v -timeout 0 ./internal/testing/suites/frozen
+//		go test -v -timeout 0 ./internal/testing/suites/frozen -operations .
 //
 // The flag -operations selects operations by a regular expression, and -seed chooses another sample.
 package frozen

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"regexp"
 	"slices"
@@ -26,8 +27,11 @@ var (
 )
 
 const (
-	sampledOperations = 6
-	sampleSites       = 4
+	sampledOperations = 3
+	sampleSites       = 2
+	// operationsOfAVariant is the size of the thorough sample for PgBouncer and a standby, where the statements are
+	// those of plain Postgres.
+	operationsOfAVariant = 12
 
 	// crowdedSlack is what the sample adds to each bound. A limit of 30 seconds still fails.
 	crowdedSlack = 20 * time.Second
@@ -43,20 +47,21 @@ func TestPostgres(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
 	server := serverenv.Postgres.Address(t)
-	sweepPostgres(t, server, server, pgx.QueryExecModeCacheStatement)
+	sweepPostgres(t, server, server, pgx.QueryExecModeCacheStatement, chooseOperations(t, math.MaxInt))
 }
 
 func TestPgBouncer(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	sweepPostgres(t, serverenv.Postgres.Address(t), serverenv.PgBouncer.Address(t), pgx.QueryExecModeCacheDescribe)
+	server, pooler := serverenv.Postgres.Address(t), serverenv.PgBouncer.Address(t)
+	sweepPostgres(t, server, pooler, pgx.QueryExecModeCacheDescribe, chooseOperations(t, operationsOfAVariant))
 }
 
 func TestClusterWithStandby(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
 	primary := clusters.StartPostgres(t).Primary.DSN()
-	sweepPostgres(t, primary, primary, pgx.QueryExecModeCacheStatement)
+	sweepPostgres(t, primary, primary, pgx.QueryExecModeCacheStatement, chooseOperations(t, operationsOfAVariant))
 }
 
 func TestMongo(t *testing.T) {
@@ -64,13 +69,13 @@ func TestMongo(t *testing.T) {
 	t.Parallel()
 	uri := serverenv.Mongo.Address(t)
 	s := sweep{t: t, newSite: func() site { return newMongoSite(t, uri) }}
-	s.run(chooseOperations(t))
+	s.run(chooseOperations(t, math.MaxInt))
 }
 
 // sweepPostgres creates its databases on server, and lets the pods connect through an address.
-func sweepPostgres(t *testing.T, server, through string, mode pgx.QueryExecMode) {
+func sweepPostgres(t *testing.T, server, through string, mode pgx.QueryExecMode, chosen []operation) {
 	byLimit := map[time.Duration][]operation{}
-	for _, op := range chooseOperations(t) {
+	for _, op := range chosen {
 		if op.needsServerLimit {
 			byLimit[serverLimit] = append(byLimit[serverLimit], op)
 		} else {
@@ -90,13 +95,18 @@ func allOperations() []operation {
 	return slices.Concat(runners, ownerOperations, eventOperations, jobOperations, messageOperations)
 }
 
-// chooseOperations returns all operations in the whole sweep. The sample always has an append and a transactional
-// observer, which stand for the two kinds of limit, and gives each test other operations besides.
-func chooseOperations(t *testing.T) []operation {
+// chooseOperations returns a sample, which has thoroughSize operations in make thorough. With the flag -operations, it
+// returns all that match. A sample always has an append and a transactional observer, which stand for the two kinds of
+// limit, and gives each test other operations besides.
+func chooseOperations(t *testing.T, thoroughSize int) []operation {
 	pattern := regexp.MustCompile(*selected)
 	all := slices.DeleteFunc(allOperations(), func(op operation) bool { return !pattern.MatchString(op.name) })
-	if tier.IsThorough() {
+	if *selected != "" {
 		return all
+	}
+	size := sampledOperations
+	if tier.IsThorough() {
+		size = thoroughSize
 	}
 	t.Log("seed", *seed)
 	var sample, rest []operation
@@ -108,7 +118,7 @@ func chooseOperations(t *testing.T) []operation {
 		}
 	}
 	newRandom(t).Shuffle(len(rest), func(i, j int) { rest[i], rest[j] = rest[j], rest[i] })
-	return append(sample, rest[:min(len(rest), sampledOperations-len(sample))]...)
+	return append(sample, rest[:min(len(rest), size-len(sample))]...)
 }
 
 func newRandom(t *testing.T) *rand.Rand { return rand.New(rand.NewPCG(*seed, uint64(len(t.Name())))) }
