@@ -28,26 +28,31 @@ type form struct {
 	backoff        func(attempt int) time.Duration // of jobs; nil is the default
 }
 
-func chooseForm() form {
-	if tier.IsThorough() {
-		return form{
+// inEachForm runs the short form, and in make thorough also the long one.
+func inEachForm(t *testing.T, test func(t *testing.T, f form)) {
+	t.Run("short", func(t *testing.T) {
+		// A slow machine loses short leases, and each loss costs an attempt.
+		test(t, form{
+			settings:       clusters.Settings{Proxies: true},
+			messageCallers: 1, jobEvery: 1, lease: 10 * time.Second, attempts: 100,
+			backoff: func(int) time.Duration { return time.Second },
+		})
+	})
+	t.Run("long", func(t *testing.T) {
+		tier.Thorough(t)
+		test(t, form{
 			settings: clusters.Settings{Proxies: true, DefaultTimeouts: true},
 			messages: *longMessages, messageCallers: 32, jobEvery: 50, pause: 15 * time.Second, attempts: occurrence.DefaultAttemptLimit,
-		}
-	}
-	// A slow machine loses short leases, and each loss costs an attempt.
-	return form{
-		settings:       clusters.Settings{Proxies: true},
-		messageCallers: 1, jobEvery: 1, lease: 10 * time.Second, attempts: 100,
-		backoff: func(int) time.Duration { return time.Second },
-	}
+		})
+	})
 }
 
 func (f form) isLong() bool           { return f.settings.DefaultTimeouts }
 func (f form) hasJob(number int) bool { return number%f.jobEvery == 0 }
 
-func TestClusterOfThreeNodesLosesNothing(t *testing.T) {
-	f := chooseForm()
+func TestClusterOfThreeNodesLosesNothing(t *testing.T) { inEachForm(t, failReplicaSet) }
+
+func failReplicaSet(t *testing.T, f form) {
 	set := clusters.StartReplicaSetWith(t, f.settings)
 	all := target{name: "replica set", set: set, holds: func(string) bool { return true }}
 	l := startLoad(t, f, set.URI(), set.URI())

@@ -20,8 +20,9 @@ const (
 	rowsCollection = mongo.DefaultPrefix + "sharded"
 )
 
-func TestClusterOfShardsLosesNothing(t *testing.T) {
-	f := chooseForm()
+func TestClusterOfShardsLosesNothing(t *testing.T) { inEachForm(t, failShards) }
+
+func failShards(t *testing.T, f form) {
 	layout := clusters.Layout{Shards: 2, Nodes: 1, ConfigShard: true, Settings: f.settings}
 	if f.isLong() {
 		layout.Nodes = 3
