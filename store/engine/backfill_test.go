@@ -220,7 +220,7 @@ func TestNoJobIsHiddenForGood(t *testing.T) {
 				if len(processes) > 1 {
 					s = s.upgraded()
 				}
-				for range 400 {
+				for poll := 0; poll < 400 && h.hasWaiting(); poll++ {
 					time.Sleep(5 * time.Second)
 					h.work(s, 0)
 				}
@@ -236,6 +236,15 @@ type mixedHistory struct {
 	*jobShop
 	random  *rand.Rand
 	waiting map[string][]string // the ids of unfinished jobs, by namespace and order key
+}
+
+func (h *mixedHistory) hasWaiting() bool {
+	for _, ids := range h.waiting {
+		if len(ids) > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 func (h *mixedHistory) step(process *jobShop, step int) {

@@ -29,10 +29,10 @@ func TestLargePagesLoseNoEvent(t *testing.T) {
 		filter     eventlog.Filter
 		want       int
 	}{
-		{"excluded events are large", 1, 1 << 20, 0, eventlog.Filter{Source: "s", EventTypes: []string{"a"}}, 40},
-		{"one of two types is large", 1 << 20, 1, 0, eventlog.Filter{EventTypes: []string{"a", "b"}}, 80},
-		{"everything is as large as a page allows", 500_000, 500_000, 0, eventlog.Filter{}, 80},
-		{"excluded events with the same tag are large", 1, 1 << 20, 3, eventlog.Filter{Tags: []eventlog.Tag{{Name: "t0", Value: "v"}}, EventTypes: []string{"a"}}, 40},
+		{"excluded events are large", 1, 1 << 20, 0, eventlog.Filter{Source: "s", EventTypes: []string{"a"}}, 20},
+		{"one of two types is large", 1 << 20, 1, 0, eventlog.Filter{EventTypes: []string{"a", "b"}}, 40},
+		{"everything is as large as a page allows", 500_000, 500_000, 0, eventlog.Filter{}, 40},
+		{"excluded events with the same tag are large", 1, 1 << 20, 3, eventlog.Filter{Tags: []eventlog.Tag{{Name: "t0", Value: "v"}}, EventTypes: []string{"a"}}, 20},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			db := memory.New()
@@ -45,7 +45,7 @@ func TestLargePagesLoseNoEvent(t *testing.T) {
 				tags = append(tags, eventlog.Tag{Name: fmt.Sprint("t", i), Value: "v"})
 			}
 			content := func(n int) []byte { return fmt.Appendf(nil, `"%s"`, bytes.Repeat([]byte("x"), n)) }
-			for range 40 {
+			for range 20 { // more than two pages
 				_, err := db.AppendEvents(t.Context(), eventlog.AppendEvents{Sequence: eventlog.Log(shop), Events: []eventlog.Event{
 					{Type: "a", Source: "s", Content: content(c.a), Tags: tags}, {Type: "b", Source: "s", Content: content(c.b), Tags: tags},
 				}})
