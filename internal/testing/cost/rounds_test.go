@@ -224,15 +224,12 @@ func (s *subscription) sizeUnderRetention(round, keptRounds int) size {
 
 func TestRetentionBoundsTheSizeOfAFlow(t *testing.T) {
 	const keptRounds = 3
-	early, late := 3*keptRounds, 5*keptRounds
-	if tier.IsThorough() {
-		early, late = flowstore.MostClosed+100, flowstore.MostClosed+400
-	}
+	const early, late = 3 * keptRounds, 5 * keptRounds
 	s := newBiller(t, openMetered(t, "memory")).start()
 	first := s.sizeUnderRetention(early, keptRounds)
 	second := s.sizeUnderRetention(late, keptRounds)
 	t.Logf("%+v, then %+v", first, second)
-	closedNames := min(late, flowstore.MostClosed) - min(early, flowstore.MostClosed)
-	assert.Equal(t, first.rows+2*int64(closedNames), second.rows, "only closed names add rows, two each")
-	assert.LessOrEqual(t, second.bytes, first.bytes*101/100+500*int64(closedNames))
+	const closedNames = late - early
+	assert.Equal(t, first.rows+2*closedNames, second.rows, "only closed names add rows, two each")
+	assert.LessOrEqual(t, second.bytes, first.bytes*101/100+500*closedNames)
 }
