@@ -25,7 +25,7 @@ func TestJobIsNoObstacleToItsOwnErasure(t *testing.T) {
 	deletion := occurrence.Define[string]("delete", occurrence.JobOptions{})
 	for name, o := range map[string]occurrence.RecordOptions{"by its id": {ID: person}, "by its key": {OrderKey: person}, "by its cause": {}} {
 		t.Run(name, func(t *testing.T) {
-			onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+			withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 				require.NoError(d, d.handle(d.Context(), "sign-up", person, personalData, relayJob, nil))
 				d.work()
 				var outcome ops.ErasureOutcome

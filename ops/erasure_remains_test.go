@@ -111,7 +111,7 @@ func TestErasureOfAChildSparesItsBatchAndListsTheCopyOfItsResult(t *testing.T) {
 }
 
 func TestErasureTakesTheMessagesThatAJobHasSentUnderASharedKey(t *testing.T) {
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		ship := d.define("ship", func(ctx context.Context, data string) error {
 			return relay.Send(ctx, d.db, relay.Message{Kind: "shipped", Key: "order-1", Payload: []byte(data)})
 		})
@@ -141,7 +141,7 @@ func TestUnpublishedMessageWithoutAKeyRemains(t *testing.T) {
 }
 
 func TestJobBehindAForeignUniqueKeyIsListed(t *testing.T) {
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		invoice := d.define("invoice", func(ctx context.Context, data string) error {
 			_, err := relayJob.Record(ctx, d.db, data, nil)
 			return err

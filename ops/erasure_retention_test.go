@@ -49,7 +49,7 @@ func (d *privacyDesk) pruneJobsAfter(wait time.Duration) {
 }
 
 func TestFlowWithADeletedChildListsNoStrangers(t *testing.T) {
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		d.startFamily(occurrence.RecordOptions{ID: person})
 		d.record(d.define("stranger", func(ctx context.Context, data string) error {
 			return errors.Join(d.recordForLater(ctx, data), relay.Send(ctx, d.db, relay.Message{Kind: "mail", Payload: []byte(data)}))
@@ -67,7 +67,7 @@ func TestFlowWithADeletedChildListsNoStrangers(t *testing.T) {
 
 func TestErasureSaysThatRetentionMayHaveCutALink(t *testing.T) {
 	const advice = "ops.EraseDataSubject"
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		d.record(plainJob, personalData, occurrence.RecordOptions{ID: person, Delay: muchLater})
 		_, err := retention.PruneAll(d.Context(), d.db.(retention.Store), retention.Policy{Inbox: time.Hour}, nil)
 		require.NoError(d, err)

@@ -52,7 +52,7 @@ func (d *privacyDesk) leaveJob(f *flow.Run, data string) (string, error) {
 }
 
 func TestErasureTakesWhatAllRoundsHaveCaused(t *testing.T) {
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		roundsChild.Handle(d.worker, d.leaveJob)
 		next := d.startRounds(occurrence.RecordOptions{ID: person}, personalData, func(f *flow.Run, in erasedRound) {
 			_, _ = d.leaveJob(f, in.Data)

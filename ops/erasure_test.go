@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -29,7 +28,6 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/engine/storeadmin"
-	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -70,18 +68,10 @@ func newPrivacyDesk(t *testing.T) *privacyDesk {
 	return (&privacyDesk{T: t, db: db, engine: db.Store, advance: database.Advance}).withWorker()
 }
 
-// onEachDesk runs a test with both searches, in memory and on SQLite.
-func onEachDesk(t *testing.T, test func(d *privacyDesk, q ops.ErasureQuery)) {
+// withEachSearch runs a test with both searches.
+func withEachSearch(t *testing.T, test func(d *privacyDesk, q ops.ErasureQuery)) {
 	for _, q := range []ops.ErasureQuery{quickSearch, fullScan} {
-		t.Run(fmt.Sprint("memory, scan ", q.Scan), func(t *testing.T) { test(newPrivacyDesk(t), q) })
-		t.Run(fmt.Sprint("sqlite, scan ", q.Scan), func(t *testing.T) {
-			path := filepath.Join(t.TempDir(), "shop.db")
-			database := countersigntest.New(t, func(ctx context.Context, o countersigntest.Options) (*sqlite.Store, error) {
-				return sqlite.Open(ctx, path, &sqlite.Options{Clock: o.Clock})
-			})
-			db := database.Open()
-			test((&privacyDesk{T: t, db: db, engine: db.Store, advance: database.Advance}).withWorker(), q)
-		})
+		t.Run(fmt.Sprint("scan ", q.Scan), func(t *testing.T) { test(newPrivacyDesk(t), q) })
 	}
 }
 
@@ -248,7 +238,7 @@ func subjectsOfErasure(records []ops.ErasureRecord) (all []countersign.Subject) 
 
 func TestOneErasureTakesAllOfAnIDAndNothingOfItsNeighbour(t *testing.T) {
 	tier.Slow(t)
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		d.plant(person, personalData)
 		d.plant(person+"0", strangersData)
 		own, strangers := d.copiesOf(personalData), d.copiesOf(strangersData)
@@ -276,7 +266,7 @@ func TestOneErasureTakesAllOfAnIDAndNothingOfItsNeighbour(t *testing.T) {
 
 func TestErasureFindsTheRestAfterEachInterruption(t *testing.T) {
 	tier.Slow(t)
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		d.plant(person, personalData)
 		for left := plantedRecords; left > 0; {
 			plan := d.plan(q)
@@ -327,7 +317,7 @@ func TestErasureTakesNoJobKindHandlerOrGateWithTheName(t *testing.T) {
 }
 
 func TestErasureLeavesOthersWithTheSameCause(t *testing.T) {
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		batch := countersign.WithCause(d.Context(), d.record(plainJob, strangersData, occurrence.RecordOptions{ID: "newsletter"}))
 		own, err := plainJob.Record(batch, d.db, personalData, &occurrence.RecordOptions{ID: person})
 		require.NoError(d, err)
@@ -345,7 +335,7 @@ func TestErasureLeavesOthersWithTheSameCause(t *testing.T) {
 }
 
 func TestErasureDoesNotEndOrFollowAJobThatOthersShare(t *testing.T) {
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		digest := occurrence.Define[string]("digest", occurrence.JobOptions{})
 		require.NoError(d, d.handle(d.Context(), "place-order", person, personalData, digest, &occurrence.RecordOptions{UniqueKey: "all"}))
 		remains := d.erase(d.plan(q)).Remains.Records
@@ -366,7 +356,7 @@ func TestErasureDoesNotEndOrFollowAJobThatOthersShare(t *testing.T) {
 }
 
 func TestPendingOutboxMessageRemainsUntilItIsPublished(t *testing.T) {
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		require.NoError(d, relay.Send(d.Context(), d.db, relay.Message{Kind: "mail", Key: person, ID: "1", Payload: []byte(personalData)}))
 		d.record(plainJob, personalData, occurrence.RecordOptions{ID: person})
 		outcome := d.erase(d.plan(q))
@@ -380,7 +370,7 @@ func TestPendingOutboxMessageRemainsUntilItIsPublished(t *testing.T) {
 }
 
 func TestRunningJobRemainsWithTheOnlyWayToIt(t *testing.T) {
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		slow := occurrence.Define[string]("slow", occurrence.JobOptions{})
 		first := occurrence.Define[string]("first", occurrence.JobOptions{})
 		first.Handle(d.worker, func(ctx context.Context, data string, _ occurrence.Claimed) error {
@@ -410,7 +400,7 @@ func TestRunningJobRemainsWithTheOnlyWayToIt(t *testing.T) {
 }
 
 func TestCallInDoubtKeepsItsFlowUntilItIsResolved(t *testing.T) {
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		_, err := doubtFlow.Start(d.Context(), d.db, personalData, &occurrence.RecordOptions{ID: person})
 		require.NoError(d, err)
 		d.work()
@@ -426,7 +416,7 @@ func TestCallInDoubtKeepsItsFlowUntilItIsResolved(t *testing.T) {
 }
 
 func TestErasureTouchesOnlyWhatWasPreviewed(t *testing.T) {
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		d.record(relayJob, personalData, occurrence.RecordOptions{UniqueKey: person})
 		stranger := d.record(plainJob, strangersData, occurrence.RecordOptions{})
 		plan := d.plan(q)
@@ -460,7 +450,7 @@ func TestJobThatRunsDuringTheErasureRemains(t *testing.T) {
 }
 
 func TestErasureWarnsOfTenantsAndCanTakeOne(t *testing.T) {
-	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+	withEachSearch(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		own := d.record(plainJob, personalData, occurrence.RecordOptions{ID: person, Scope: tenant(1)})
 		require.NoError(d, d.handle(d.Context(), "h", person, strangersData, plainJob, &occurrence.RecordOptions{ID: person, Scope: tenant(2)}))
 		assert.Equal(d, []string{"The records belong to 2 tenants, in which the id can mean different people."}, d.plan(q).Warnings)

@@ -41,7 +41,7 @@ func randomFamily(random *rand.Rand, generations, maxPause int) familyPlan {
 	return p
 }
 
-func (o *randomOrder[T, S]) runFamily(f *flow.Run, p familyPlan) (string, error) {
+func (o *randomOrder) runFamily(f *flow.Run, p familyPlan) (string, error) {
 	undo := flow.UndoStep(func(context.Context, string, string) error {
 		o.Advance(p.Pause)
 		return nil
@@ -65,7 +65,7 @@ func (o *randomOrder[T, S]) runFamily(f *flow.Run, p familyPlan) (string, error)
 }
 
 // cancelFamily runs a flow with children and grandchildren, until an operator or the application cancels it.
-func (o *randomOrder[T, S]) cancelFamily(t *testing.T) countersign.Subject {
+func (o *randomOrder) cancelFamily(t *testing.T) countersign.Subject {
 	plan := randomFamily(o.random, 3, o.maxPause)
 	plan.End = "waits"
 	worker := occurrence.NewWorker(o.db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
@@ -89,7 +89,7 @@ func (o *randomOrder[T, S]) cancelFamily(t *testing.T) countersign.Subject {
 }
 
 // checkChildren checks the page of each descendant of a flow. That page also has the rows of the descendant's parent.
-func (o *randomOrder[T, S]) checkChildren(t *testing.T, parent countersign.Subject) {
+func (o *randomOrder) checkChildren(t *testing.T, parent countersign.Subject) {
 	for _, progress := range show(t, o.db, parent).Flows {
 		if progress.Subject != parent {
 			continue

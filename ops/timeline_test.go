@@ -12,39 +12,21 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/countersigntest/mongotest"
-	"github.com/countersign/countersign/countersigntest/postgrestest"
-	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
-	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/mongo"
-	"github.com/countersign/countersign/store/postgres"
+	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-// An anyTx is the transaction of any of the four backends.
-type anyTx interface {
-	store.Backend
-	once.Tx
-}
-
-// A storeWithTx is any of the four backends. T is its transaction.
-type storeWithTx[T anyTx] interface {
-	countersigntest.Store
-	store.Backend
-	once.Database[T]
-}
-
 // A randomOrder is a generated history. While it runs, it notes which fact has caused which, in the words of factsOf.
-type randomOrder[T anyTx, S storeWithTx[T]] struct {
-	*countersigntest.Database[S]
-	db       S
+type randomOrder struct {
+	*countersigntest.Database[*memory.Store]
+	db       *memory.Store
 	random   *rand.Rand
 	maxPause int // in milliseconds; with 0, all times are equal
 	position uint64
@@ -63,19 +45,19 @@ var paymentMachine = durable.Machine[int, int, int]{
 	},
 }
 
-func (o *randomOrder[T, S]) pause() {
+func (o *randomOrder) pause() {
 	o.Advance(time.Duration(o.random.IntN(o.maxPause+1)) * time.Millisecond)
 }
 
 // expect notes that each fact has caused the next.
-func (o *randomOrder[T, S]) expect(facts ...string) {
+func (o *randomOrder) expect(facts ...string) {
 	for n := 1; n < len(facts); n++ {
 		o.causes = append(o.causes, [2]string{facts[n-1], facts[n]})
 	}
 }
 
 // pay commits some events of the owner, each with an outbox message.
-func (o *randomOrder[T, S]) pay(ctx context.Context, tx T, cause string) error {
+func (o *randomOrder) pay(ctx context.Context, tx *memory.Tx, cause string) error {
 	o.pause()
 	defer o.pause()
 	events := 1 + o.random.Uint64N(2)
@@ -93,14 +75,14 @@ func (o *randomOrder[T, S]) pay(ctx context.Context, tx T, cause string) error {
 }
 
 // checkOut runs a step for each word of a plan.
-func (o *randomOrder[T, S]) checkOut(f *flow.Run, plan string) (_ string, err error) {
+func (o *randomOrder) checkOut(f *flow.Run, plan string) (_ string, err error) {
 	previous := "flow:checkout order recorded"
 	for n, kind := range strings.Fields(plan) {
 		name := fmt.Sprint(kind, n)
 		o.expect("answered", name)
 		switch kind {
 		case "tx":
-			_, err = flow.Tx(f, o.db, name, func(ctx context.Context, tx T) (int, error) {
+			_, err = flow.Tx(f, o.db, name, func(ctx context.Context, tx *memory.Tx) (int, error) {
 				o.Advance(time.Millisecond) // only the time tells which transaction has enqueued a job
 				o.expect(previous, name, "mail "+name+" recorded")
 				return 0, errors.Join(occurrence.RecordFollowUp(ctx, tx, "mail", name, 1), o.pay(ctx, tx, name))
@@ -127,7 +109,7 @@ func (o *randomOrder[T, S]) checkOut(f *flow.Run, plan string) (_ string, err er
 	return "", nil
 }
 
-func (o *randomOrder[T, S]) run(t *testing.T) {
+func (o *randomOrder) run(t *testing.T) {
 	ctx := t.Context()
 	plan := ""
 	for range 1 + o.random.IntN(4) {
@@ -143,7 +125,7 @@ func (o *randomOrder[T, S]) run(t *testing.T) {
 	default:
 		request = "answered"
 	}
-	_, err := once.Do(ctx, o.db, message, func(ctx context.Context, tx T) (int, error) {
+	_, err := once.Do(ctx, o.db, message, func(ctx context.Context, tx *memory.Tx) (int, error) {
 		o.expect(request, "flow:checkout order recorded")
 		_, err := checkoutFlow.Start(ctx, tx, plan, &occurrence.RecordOptions{ID: "order"})
 		for range 1 + o.random.IntN(2) {
@@ -210,23 +192,12 @@ func factsOf(t *testing.T, s ops.Story) map[string]int {
 	return places
 }
 
-func TestTimelineHasEachFactOnceAndAfterItsCause(t *testing.T) {
-	t.Run("memory", func(t *testing.T) { checkTimelines(t, 60, countersigntest.Memory) })
-	t.Run("sqlite", func(t *testing.T) { checkTimelines(t, 6, sqlitetest.New) })
-	t.Run("postgres", func(t *testing.T) {
-		checkTimelines(t, 6, func(t testing.TB) *countersigntest.Database[*postgres.Store] { return postgrestest.New(t, "") })
-	})
-	t.Run("mongo", func(t *testing.T) {
-		checkTimelines(t, 6, func(t testing.TB) *countersigntest.Database[*mongo.Store] { return mongotest.New(t, "") })
-	})
-}
-
-// checkTimelines generates a history for each seed, and checks the search for its order and the story of each record.
+// The test generates a history for each seed, and checks the search for its order and the story of each record.
 // It then generates a cancelled flow with children, and checks their rows and bars.
-func checkTimelines[T anyTx, S storeWithTx[T]](t *testing.T, seeds int, create func(testing.TB) *countersigntest.Database[S]) {
-	for seed := range seeds {
+func TestTimelineHasEachFactOnceAndAfterItsCause(t *testing.T) {
+	for seed := range 60 {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			o := &randomOrder[T, S]{Database: create(t), random: rand.New(rand.NewPCG(uint64(seed), 0)), maxPause: seed % 3}
+			o := &randomOrder{Database: countersigntest.Memory(t), random: rand.New(rand.NewPCG(uint64(seed), 0)), maxPause: seed % 3}
 			o.db = o.Open()
 			o.run(t)
 

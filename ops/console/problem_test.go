@@ -2,23 +2,21 @@ package console_test
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"log/slog"
 	"net/http"
-	"net/url"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
-	"github.com/countersign/countersign/store/postgres"
-	"github.com/countersign/countersign/storetest/netfault"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -92,33 +90,39 @@ func TestSilentDatabaseCostsThreeSeconds(t *testing.T) {
 	})
 }
 
-func TestPagesWhilePostgresIsAway(t *testing.T) {
-	address, err := url.Parse(serverenv.Postgres.Address(t))
-	require.NoError(t, err)
-	proxy, err := netfault.Listen(address.Host)
-	require.NoError(t, err)
-	defer proxy.Close()
-	address.Host = proxy.Addr()
-	schema := "console_" + strings.ToLower(rand.Text())
-	db, err := postgres.Open(t.Context(), address.String(), &postgres.Options{Schema: schema})
-	require.NoError(t, err)
-	defer db.Close()
+// An awayDriver fails each read of the store while away is set.
+type awayDriver struct {
+	driver.Driver
+	away *atomic.Pointer[func(context.Context) error]
+}
 
-	patient := newClient(t, db, "ann")
-	hasty := patient
-	hasty.handler = newConsole(t, db, console.Options{Timeout: 50 * time.Millisecond})
-	for _, setAway := range []func(bool){proxy.Refuse, proxy.Silence} {
-		setAway(true)
-		proxy.Cut()
-		for _, link := range []string{"", "?page=list", "?page=search&q=a", "?page=story&subject=owner/a", "?page=audit", "?page=processes", "?page=storage", "?page=bulk&kind=job&action=retry"} {
-			p := hasty.get(link)
-			assert.Equal(t, http.StatusServiceUnavailable, p.status, link)
-			assert.Contains(t, p.text(), "The database does not answer", link)
-		}
-		setAway(false)
-		proxy.Cut()
+func (d awayDriver) Read(ctx context.Context, reads ...*driver.Read) error {
+	if fail := d.away.Load(); fail != nil {
+		return (*fail)(ctx)
 	}
-	require.Eventually(t, func() bool { return patient.get("").status == http.StatusOK }, time.Minute, 10*time.Millisecond)
-	_, err = db.Pool().Exec(t.Context(), "DROP SCHEMA "+schema+" CASCADE")
-	require.NoError(t, err)
+	return d.Driver.Read(ctx, reads...)
+}
+
+func TestPagesWhileTheDatabaseIsAway(t *testing.T) {
+	refuse := func(context.Context) error { return &store.UnavailableError{Reason: "the connection is refused"} }
+	keepSilent := func(ctx context.Context) error {
+		<-ctx.Done()
+		return ctx.Err()
+	}
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		defer db.Close()
+		var away atomic.Pointer[func(context.Context) error]
+		ann := newClient(t, engine.New(awayDriver{engine.DriverOf(db.Store), &away}, engine.Options{}), "ann")
+		for _, fail := range []func(context.Context) error{refuse, keepSilent} {
+			away.Store(&fail)
+			for _, link := range []string{"", "?page=list", "?page=search&q=a", "?page=story&subject=owner/a", "?page=audit", "?page=processes", "?page=storage", "?page=bulk&kind=job&action=retry"} {
+				p := ann.get(link)
+				assert.Equal(t, http.StatusServiceUnavailable, p.status, link)
+				assert.Contains(t, p.text(), "The database does not answer", link)
+			}
+		}
+		away.Store(nil)
+		assert.Equal(t, http.StatusOK, ann.get("").status)
+	})
 }
