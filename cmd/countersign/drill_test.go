@@ -5,8 +5,6 @@ import (
 	"database/sql"
 	"encoding/json"
 	"errors"
-	"fmt"
-	"math/rand/v2"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -24,8 +22,6 @@ import (
 	"github.com/countersign/countersign/ops/command"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/mongo"
-	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -40,16 +36,10 @@ type badNight struct {
 	observer eventlog.ObserverState
 }
 
-func newBadNight[T interface {
-	once.Tx
-	Record(ctx context.Context, trigger, id string, payload any) error
-}](t *testing.T, db interface {
-	backend
-	once.Database[T]
-}) *badNight {
+func newBadNight(t *testing.T, db *sqlite.Store) *badNight {
 	t.Helper()
 	ctx, n := t.Context(), &badNight{backend: db, mailer: occurrence.Never(errors.New("550 no such user\x1b[2J\nafter RCPT TO"))}
-	_, err := once.Do(ctx, db, once.Message{Handler: "reserve-stock", ID: "order-42"}, func(ctx context.Context, tx T) (string, error) {
+	_, err := once.Do(ctx, db, once.Message{Handler: "reserve-stock", ID: "order-42"}, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
 		return "reserved", tx.Record(ctx, "send-invoice", "order-42", "secret")
 	})
 	require.NoError(t, err)
@@ -126,17 +116,16 @@ func (o *onCall) after(out, text string) string {
 }
 
 // resolves finds out what is stuck, and why, and gets it going again.
-func (o *onCall) resolves(status string) {
-	code, out := o.enters(status)
+func (o *onCall) resolves() {
+	code, out := o.enters("countersign status")
 	require.Equal(o, exitFound, code)
 	_, list := o.enters(o.after(out, "4 need attention"))
 	rows := strings.Split(strings.TrimSpace(list), "\n")[1:]
 	require.Len(o, rows, 4)
-	_, found := o.enters(strings.Replace(status, "status", "find", 1) + " order-42") // as a customer would ask
-	show := strings.Replace(status, "status", "show", 1)
+	_, found := o.enters("countersign find order-42") // as a customer would ask
 	for _, row := range rows {
 		subject := strings.Fields(row)[0]
-		_, story := o.enters(show + " " + subject)
+		_, story := o.enters("countersign show " + subject)
 		assert.NotContains(o, story, "secret") // of no payload
 		assert.NotContains(o, story, "\x1b")
 		assert.Contains(o, found, strings.Replace(subject, "effect/order-42/confirm", "owner/order-42", 1))
@@ -145,7 +134,7 @@ func (o *onCall) resolves(status string) {
 		case "job":
 			assert.Contains(o, story, `550 no such user\x1b[2J`)
 			assert.Contains(o, story, "message/reserve-stock/order-42") // what has caused it
-			_, message := o.enters(show + " message/reserve-stock/order-42")
+			_, message := o.enters("countersign show message/reserve-stock/order-42")
 			assert.Contains(o, message, subject)
 			todo = "to try it again"
 		case "effect":
@@ -164,9 +153,9 @@ func (o *onCall) resolves(status string) {
 		code, _ := o.enters(o.after(story, todo))
 		assert.Zero(o, code)
 	}
-	code, _ = o.enters(status)
+	code, _ = o.enters("countersign status")
 	assert.Zero(o, code)
-	_, acts := o.enters(strings.Replace(status, "status", "acts", 1))
+	_, acts := o.enters("countersign acts")
 	assert.Equal(o, 4, strings.Count(acts, "it is repaired"))
 	assert.Less(o, o.commands, 20)
 }
@@ -200,46 +189,14 @@ func newSQLiteNight(t *testing.T) *badNight {
 	db, err := sqlite.Open(t.Context(), name, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	return newBadNight[*sqlite.Tx](t, db)
+	return newBadNight(t, db)
 }
 
 // Whoever is on call finds out what is stuck, understands it and resolves it, with what the command prints.
 func TestDrill(t *testing.T) {
-	t.Run("sqlite", func(t *testing.T) {
-		n := newSQLiteNight(t)
-		(&onCall{T: t}).resolves("countersign status")
-		n.isOver(t)
-	})
-	t.Run("postgres", func(t *testing.T) {
-		dsn, schema := serverenv.Postgres.Address(t), fmt.Sprintf("drill_%x", rand.Uint64())
-		t.Setenv(databaseVariable, dsn)
-		db, err := postgres.Open(t.Context(), dsn, &postgres.Options{Schema: schema})
-		require.NoError(t, err)
-		defer func() {
-			_, err := db.Pool().Exec(t.Context(), "DROP SCHEMA "+schema+" CASCADE")
-			require.NoError(t, errors.Join(err, db.Close()))
-		}()
-		n := newBadNight[*postgres.Tx](t, db)
-		(&onCall{T: t}).resolves("countersign status -tables " + schema)
-		n.isOver(t)
-	})
-	t.Run("mongo", func(t *testing.T) {
-		uri, prefix := serverenv.Mongo.Address(t), fmt.Sprintf("drill_%x_", rand.Uint64())
-		t.Setenv(databaseVariable, uri)
-		db, err := mongo.Open(t.Context(), uri, &mongo.Options{Prefix: prefix})
-		require.NoError(t, err)
-		defer func() {
-			names, err := db.Database().ListCollectionNames(t.Context(), map[string]any{"name": map[string]any{"$regex": "^" + prefix}})
-			require.NoError(t, err)
-			for _, name := range names {
-				require.NoError(t, db.Database().Collection(name).Drop(t.Context()))
-			}
-			require.NoError(t, db.Close())
-		}()
-		n := newBadNight[*mongo.Tx](t, db)
-		(&onCall{T: t}).resolves("countersign status -tables " + prefix)
-		n.isOver(t)
-	})
+	n := newSQLiteNight(t)
+	(&onCall{T: t}).resolves()
+	n.isOver(t)
 }
 
 // Whoever mistypes a command learns what is wrong.

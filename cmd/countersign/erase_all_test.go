@@ -53,31 +53,30 @@ var unmarkedTables = map[string]string{
 
 // An operator erases what find prints, and then no table has the customer's data.
 func TestWhatIsFoundAndErasedIsGone(t *testing.T) {
-	onEachBackend(t, func(s *shell) {
-		s.plantJobs()
-		s.plantSchedule()
-		s.plantMessages()
-		s.plantOwners()
-		s.plantPartitions()
-		incident.InsertRows(s, port.Of(s.db).Engine().(engine.Store), 0, incident.Row{"id": customer, "payload": `"` + marker + `"`})
-		marked := s.markedTables()
-		for _, table := range engine.Tables() {
-			_, isUnmarked := unmarkedTables[table.Name]
-			assert.NotEqual(s, isUnmarked, slices.Contains(marked, table.Name), "plant the marker in %s, or say why it has no data of users", table.Name)
-		}
-		s.run(0, "skip -reason erasure effect/"+customer+"/parked")
+	s := newShell(t)
+	s.plantJobs()
+	s.plantSchedule()
+	s.plantMessages()
+	s.plantOwners()
+	s.plantPartitions()
+	incident.InsertRows(s, port.Of(s.db).Engine().(engine.Store), 0, incident.Row{"id": customer, "payload": `"` + marker + `"`})
+	marked := s.markedTables()
+	for _, table := range engine.Tables() {
+		_, isUnmarked := unmarkedTables[table.Name]
+		assert.NotEqual(s, isUnmarked, slices.Contains(marked, table.Name), "plant the marker in %s, or say why it has no data of users", table.Name)
+	}
+	s.run(0, "skip -reason erasure effect/"+customer+"/parked")
 
-		// One by one, so that the erasure of a record must not hide the others.
-		erased := map[countersign.Subject]bool{}
-		for _, id := range []string{customer, cart} {
-			for s.eraseNext(id, erased) {
-				continue
-			}
+	// One by one, so that the erasure of a record must not hide the others.
+	erased := map[countersign.Subject]bool{}
+	for _, id := range []string{customer, cart} {
+		for s.eraseNext(id, erased) {
+			continue
 		}
-		assert.Empty(s, s.markedTables())
-		assert.NotContains(s, s.run(0, "export"), `"table":"unique_keys"`)
-		s.run(0, "verify")
-	})
+	}
+	assert.Empty(s, s.markedTables())
+	assert.NotContains(s, s.run(0, "export"), `"table":"unique_keys"`)
+	s.run(0, "verify")
 }
 
 // eraseNext erases the first record with an id that is not erased yet, and reports whether there was one.
@@ -98,30 +97,29 @@ func (s *shell) eraseNext(id string, erased map[countersign.Subject]bool) bool {
 
 // No index leads to these records, so only a scan finds them.
 func TestScanFindsPartsOfNames(t *testing.T) {
-	onEachBackend(t, func(s *shell) {
-		s.plantSchedule()
-		require.NoError(s, s.db.RemoveSchedule(s.Context(), occurrence.RemoveSchedule{Scope: tenant("eu"), ID: customer}))
-		for _, r := range []occurrence.Record{{Trigger: "a", IdempotencyID: "invoice/" + customer}, {Trigger: "b", IdempotencyID: "1", OrderKey: customer}} {
-			s.complete(s.recordMarked(s.Context(), r))
-		}
-		caused := countersign.WithCause(s.Context(), countersign.NewSubject(countersign.MessageSubject, "h", customer))
-		s.recordMarked(caused, occurrence.Record{Trigger: "c", IdempotencyID: "2"})
-		s.answer("POST", `"`+customer+`" key-1`, false)
-		s.keepLetter(deadletter.Origin{Key: "orders:" + customer + "@17", MessageID: customer + "@17"})
-		s.record(tenant("eu"), occurrence.Record{Trigger: "a", IdempotencyID: "invoice/" + customer + "0"})
-		s.record(tenant("eu"), occurrence.Record{Trigger: "a", IdempotencyID: "old" + customer})
+	s := newShell(t)
+	s.plantSchedule()
+	require.NoError(s, s.db.RemoveSchedule(s.Context(), occurrence.RemoveSchedule{Scope: tenant("eu"), ID: customer}))
+	for _, r := range []occurrence.Record{{Trigger: "a", IdempotencyID: "invoice/" + customer}, {Trigger: "b", IdempotencyID: "1", OrderKey: customer}} {
+		s.complete(s.recordMarked(s.Context(), r))
+	}
+	caused := countersign.WithCause(s.Context(), countersign.NewSubject(countersign.MessageSubject, "h", customer))
+	s.recordMarked(caused, occurrence.Record{Trigger: "c", IdempotencyID: "2"})
+	s.answer("POST", `"`+customer+`" key-1`, false)
+	s.keepLetter(deadletter.Origin{Key: "orders:" + customer + "@17", MessageID: customer + "@17"})
+	s.record(tenant("eu"), occurrence.Record{Trigger: "a", IdempotencyID: "invoice/" + customer + "0"})
+	s.record(tenant("eu"), occurrence.Record{Trigger: "a", IdempotencyID: "old" + customer})
 
-		found := s.found("find -json -scan " + customer)
-		assert.Len(s, found, 6)
-		for _, subject := range found {
-			s.run(0, "erase -reason asked "+string(subject))
-		}
-		assert.Empty(s, s.markedTables())
-	})
+	found := s.found("find -json -scan " + customer)
+	assert.Len(s, found, 6)
+	for _, subject := range found {
+		s.run(0, "erase -reason asked "+string(subject))
+	}
+	assert.Empty(s, s.markedTables())
 }
 
 func TestQuarantinedJobIsFoundAfterItsSuccessorWasPruned(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	first := s.recordMarked(s.Context(), occurrence.Record{Trigger: "sync", IdempotencyID: "1", UniqueKey: customer})
 	s.fail(s.claim(first.Scope, "sync"))
 	s.complete(s.recordMarked(s.Context(), occurrence.Record{Trigger: "sync", IdempotencyID: "2", UniqueKey: customer}))
@@ -133,7 +131,7 @@ func TestQuarantinedJobIsFoundAfterItsSuccessorWasPruned(t *testing.T) {
 }
 
 func TestDeadLettersNeedTheFlagForPayloads(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	s.keepLetter(deadletter.Origin{Key: "orders:1", MessageID: "1"})
 	for _, line := range []string{"find 1", "list deliveries -state dead-letter", "show delivery/orders:1", "show -json delivery/orders:1"} {
 		out := s.run(0, line)

@@ -19,59 +19,57 @@ import (
 )
 
 func TestEraseDataSubjectLeavesNoDataAndListsWhatHasNoSubject(t *testing.T) {
-	onEachBackend(t, func(s *shell) {
-		ctx := countersign.WithDataSubject(s.Context(), "acme/customer-7")
-		s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "1", LimitKey: marker})
-		require.NoError(s, relay.Send(ctx, s.db, relay.Message{Kind: "mail", Key: marker, Payload: markedJSON}))
-		require.NoError(s, relay.Send(s.Context(), s.db, relay.Message{Kind: "forgotten"}))
-		marked := s.markedTables()
+	s := newShell(t)
+	ctx := countersign.WithDataSubject(s.Context(), "acme/customer-7")
+	s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "1", LimitKey: marker})
+	require.NoError(s, relay.Send(ctx, s.db, relay.Message{Kind: "mail", Key: marker, Payload: markedJSON}))
+	require.NoError(s, relay.Send(s.Context(), s.db, relay.Message{Kind: "forgotten"}))
+	marked := s.markedTables()
 
-		var preview ops.DataSubjectErasure
-		require.NoError(s, json.Unmarshal(s.stdout("erase -dry-run -json -data-subject acme/customer-7"), &preview))
-		assert.Equal(s, ops.DataSubjectRecords{Jobs: 1, UnfinishedJobs: 1, OutboxMessages: 1, UnsentMessages: 1}, preview.Erased)
-		assert.Contains(s, s.run(exitError, "erase -data-subject acme/customer-7"), "-reason")
-		s.run(exitError, "erase -reason asked -data-subject acme/customer-7 -tenant acme")
-		assert.Contains(s, s.run(0, "erase -reason asked -data-subject customer-7"), "No record has this data subject")
-		for _, line := range []string{"erase -reason asked -data-subject nobody", "erase -dry-run -data-subject nobody", "erase -reason asked -id nobody"} {
-			assert.Regexp(s, `nothing was found[^\n]*\n$`, string(s.stdout(line)))
-		}
-		assert.Contains(s, s.run(0, "erase -without-subject"), "outbox messages of forgotten: 1")
-		require.Equal(s, marked, s.markedTables())
+	var preview ops.DataSubjectErasure
+	require.NoError(s, json.Unmarshal(s.stdout("erase -dry-run -json -data-subject acme/customer-7"), &preview))
+	assert.Equal(s, ops.DataSubjectRecords{Jobs: 1, UnfinishedJobs: 1, OutboxMessages: 1, UnsentMessages: 1}, preview.Erased)
+	assert.Contains(s, s.run(exitError, "erase -data-subject acme/customer-7"), "-reason")
+	s.run(exitError, "erase -reason asked -data-subject acme/customer-7 -tenant acme")
+	assert.Contains(s, s.run(0, "erase -reason asked -data-subject customer-7"), "No record has this data subject")
+	for _, line := range []string{"erase -reason asked -data-subject nobody", "erase -dry-run -data-subject nobody", "erase -reason asked -id nobody"} {
+		assert.Regexp(s, `nothing was found[^\n]*\n$`, string(s.stdout(line)))
+	}
+	assert.Contains(s, s.run(0, "erase -without-subject"), "outbox messages of forgotten: 1")
+	require.Equal(s, marked, s.markedTables())
 
-		out := s.run(0, "erase -reason asked -data-subject acme/customer-7")
-		for _, text := range []string{"complete: no record", "DestroySubjectKey", "EraseOwner", "Unschedule"} {
-			assert.Contains(s, out, text)
-		}
-		assert.Empty(s, s.markedTables())
-		assert.Contains(s, s.run(0, "acts"), preview.Hash)
-	})
+	out := s.run(0, "erase -reason asked -data-subject acme/customer-7")
+	for _, text := range []string{"complete: no record", "DestroySubjectKey", "EraseOwner", "Unschedule"} {
+		assert.Contains(s, out, text)
+	}
+	assert.Empty(s, s.markedTables())
+	assert.Contains(s, s.run(0, "acts"), preview.Hash)
 }
 
 func TestEraseRefusesTheMarksOfASavedList(t *testing.T) {
-	onEachBackend(t, func(s *shell) {
-		s.recordMarked(countersign.WithDataSubject(s.Context(), "customer-7"), occurrence.Record{Trigger: "hook", IdempotencyID: "1"})
-		s.recordMarked(s.Context(), occurrence.Record{Trigger: "hook", IdempotencyID: "customer-7"})
-		for _, flag := range []string{"-data-subject", "-id"} {
-			erase := func(mode, name string) (code int, output string) {
-				code, out, errs := runCommand(s.T, "", "-tables", s.tables, "erase", mode, flag, name)
-				return code, out + errs
-			}
-			for name, fault := range map[string]string{
-				"\ufeffcustomer-7":         "a byte order mark",
-				"customer-7\ncustomer-8":   "a line break",
-				"customer-7\rcustomer-8\r": "a line break",
-				"ren\xe9":                  "invalid UTF-8",
-				"\xff\xfecustomer-7":       "invalid UTF-8",
-			} {
-				code, output := erase("-reason=asked", name)
-				assert.Equal(s, exitError, code, output)
-				assert.Contains(s, output, flag+" has "+fault)
-			}
-			code, output := erase("-dry-run", "customer-7\r")
-			assert.Zero(s, code, output)
-			assert.Regexp(s, `  1 job\n|would erase 1 of 1 record`, output)
+	s := newShell(t)
+	s.recordMarked(countersign.WithDataSubject(s.Context(), "customer-7"), occurrence.Record{Trigger: "hook", IdempotencyID: "1"})
+	s.recordMarked(s.Context(), occurrence.Record{Trigger: "hook", IdempotencyID: "customer-7"})
+	for _, flag := range []string{"-data-subject", "-id"} {
+		erase := func(mode, name string) (code int, output string) {
+			code, out, errs := runCommand(s.T, "", "-tables", s.tables, "erase", mode, flag, name)
+			return code, out + errs
 		}
-	})
+		for name, fault := range map[string]string{
+			"\ufeffcustomer-7":         "a byte order mark",
+			"customer-7\ncustomer-8":   "a line break",
+			"customer-7\rcustomer-8\r": "a line break",
+			"ren\xe9":                  "invalid UTF-8",
+			"\xff\xfecustomer-7":       "invalid UTF-8",
+		} {
+			code, output := erase("-reason=asked", name)
+			assert.Equal(s, exitError, code, output)
+			assert.Contains(s, output, flag+" has "+fault)
+		}
+		code, output := erase("-dry-run", "customer-7\r")
+		assert.Zero(s, code, output)
+		assert.Regexp(s, `  1 job\n|would erase 1 of 1 record`, output)
+	}
 }
 
 func (s *shell) previewSubject(subject string) (preview ops.DataSubjectErasure) {
@@ -80,58 +78,56 @@ func (s *shell) previewSubject(subject string) (preview ops.DataSubjectErasure) 
 }
 
 func TestEraseDataSubjectWithATokenTakesOnlyWhatWasSeen(t *testing.T) {
-	onEachBackend(t, func(s *shell) {
-		ctx := countersign.WithDataSubject(s.Context(), "ada")
-		s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "1"})
-		seen := s.previewSubject("ada").Seen
-		assert.Contains(s, s.run(0, "erase -dry-run -data-subject ada"), "-seen "+seen)
-		s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "2"})
+	s := newShell(t)
+	ctx := countersign.WithDataSubject(s.Context(), "ada")
+	s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "1"})
+	seen := s.previewSubject("ada").Seen
+	assert.Contains(s, s.run(0, "erase -dry-run -data-subject ada"), "-seen "+seen)
+	s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "2"})
 
-		refusal := s.run(1, "erase -reason asked -data-subject ada -seen "+seen)
-		preview := s.previewSubject("ada")
-		assert.Equal(s, 2, preview.Erased.UnfinishedJobs)
-		assert.Contains(s, refusal, "not those that you have seen")
-		assert.Contains(s, refusal, "-seen "+preview.Seen)
+	refusal := s.run(1, "erase -reason asked -data-subject ada -seen "+seen)
+	preview := s.previewSubject("ada")
+	assert.Equal(s, 2, preview.Erased.UnfinishedJobs)
+	assert.Contains(s, refusal, "not those that you have seen")
+	assert.Contains(s, refusal, "-seen "+preview.Seen)
 
-		s.run(0, "erase -reason asked -data-subject ada -seen "+preview.Seen)
-		assert.Empty(s, s.markedTables())
-	})
+	s.run(0, "erase -reason asked -data-subject ada -seen "+preview.Seen)
+	assert.Empty(s, s.markedTables())
 }
 
 func TestConsoleErasesADataSubjectAsItsPreviewSays(t *testing.T) {
-	onEachBackend(t, func(s *shell) {
-		pages, err := console.New(s.db, console.Options{Timeout: time.Minute, Authenticate: func(*http.Request) (console.Operator, error) {
-			return console.Operator{Name: "eve", MayErase: true}, nil
-		}})
-		require.NoError(s, err)
-		// send submits the form of an earlier page, or asks for the preview if there is none.
-		send := func(earlier string, status int) string {
-			const link = "/?page=erase-subject&name=ada"
-			request := httptest.NewRequestWithContext(s.Context(), http.MethodGet, link, nil)
-			if earlier != "" {
-				seen := regexp.MustCompile(`name="seen" value="(\w+)"`).FindStringSubmatch(earlier)
-				require.NotNil(s, seen, earlier)
-				request = httptest.NewRequestWithContext(s.Context(), http.MethodPost, link, strings.NewReader("reason=asked&for_good=yes&seen="+seen[1]))
-				request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-				request.Header.Set("Sec-Fetch-Site", "same-origin")
-			}
-			answer := httptest.NewRecorder()
-			pages.ServeHTTP(answer, request)
-			require.Equal(s, status, answer.Code, answer.Body.String())
-			return answer.Body.String()
+	s := newShell(t)
+	pages, err := console.New(s.db, console.Options{Timeout: time.Minute, Authenticate: func(*http.Request) (console.Operator, error) {
+		return console.Operator{Name: "eve", MayErase: true}, nil
+	}})
+	require.NoError(s, err)
+	// send submits the form of an earlier page, or asks for the preview if there is none.
+	send := func(earlier string, status int) string {
+		const link = "/?page=erase-subject&name=ada"
+		request := httptest.NewRequestWithContext(s.Context(), http.MethodGet, link, nil)
+		if earlier != "" {
+			seen := regexp.MustCompile(`name="seen" value="(\w+)"`).FindStringSubmatch(earlier)
+			require.NotNil(s, seen, earlier)
+			request = httptest.NewRequestWithContext(s.Context(), http.MethodPost, link, strings.NewReader("reason=asked&for_good=yes&seen="+seen[1]))
+			request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+			request.Header.Set("Sec-Fetch-Site", "same-origin")
 		}
-		ctx := countersign.WithDataSubject(s.Context(), "ada")
-		first := s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "1"})
-		preview := send("", http.StatusOK)
-		require.NoError(s, relay.Send(ctx, s.db, relay.Message{Kind: "mail", Payload: markedJSON}))
+		answer := httptest.NewRecorder()
+		pages.ServeHTTP(answer, request)
+		require.Equal(s, status, answer.Code, answer.Body.String())
+		return answer.Body.String()
+	}
+	ctx := countersign.WithDataSubject(s.Context(), "ada")
+	first := s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "1"})
+	preview := send("", http.StatusOK)
+	require.NoError(s, relay.Send(ctx, s.db, relay.Message{Kind: "mail", Payload: markedJSON}))
 
-		preview = send(preview, http.StatusConflict)
-		assert.Contains(s, preview, "Nothing was erased")
-		assert.Equal(s, ops.DataSubjectRecords{Jobs: 1, UnfinishedJobs: 1, OutboxMessages: 1, UnsentMessages: 1}, s.previewSubject("ada").Erased)
+	preview = send(preview, http.StatusConflict)
+	assert.Contains(s, preview, "Nothing was erased")
+	assert.Equal(s, ops.DataSubjectRecords{Jobs: 1, UnfinishedJobs: 1, OutboxMessages: 1, UnsentMessages: 1}, s.previewSubject("ada").Erased)
 
-		s.fail(s.claim(first.Scope, "hook"))
-		assert.Contains(s, send(preview, http.StatusOK), ">Complete<", "a failed attempt changes no token")
-		assert.Empty(s, s.markedTables())
-		assert.Contains(s, s.run(0, "acts"), "1 job, 1 outbox message")
-	})
+	s.fail(s.claim(first.Scope, "hook"))
+	assert.Contains(s, send(preview, http.StatusOK), ">Complete<", "a failed attempt changes no token")
+	assert.Empty(s, s.markedTables())
+	assert.Contains(s, s.run(0, "acts"), "1 job, 1 outbox message")
 }

@@ -21,29 +21,28 @@ func (s *shell) planErasure(flags string) (plan ops.ErasurePlan) {
 func TestEraseByIDSaysWhatRemainsUntilNoTableHasTheData(t *testing.T) {
 	for _, flags := range []string{"-id " + customer, "-scan=false -id " + customer} {
 		t.Run(flags, func(t *testing.T) {
-			onEachBackend(t, func(s *shell) {
-				s.plantJobs()
-				s.plantSchedule()
-				s.plantMessages()
-				s.plantOwners()
-				s.plantPartitions()
-				out := s.run(exitFound, "erase -reason asked "+flags)
-				for _, text := range []string{"NOT complete", "Nobody knows whether this call has happened", "Retry it or skip it first", "Kept by design"} {
-					assert.Contains(s, out, text)
-				}
-				for _, r := range s.planErasure(flags).Records {
-					require.NotEmpty(s, r.Obstacle, r.Subject)
-				}
-				s.removeObstacles(flags)
-				s.run(0, "erase -reason asked -id "+cart)
+			s := newShell(t)
+			s.plantJobs()
+			s.plantSchedule()
+			s.plantMessages()
+			s.plantOwners()
+			s.plantPartitions()
+			out := s.run(exitFound, "erase -reason asked "+flags)
+			for _, text := range []string{"NOT complete", "Nobody knows whether this call has happened", "Retry it or skip it first", "Kept by design"} {
+				assert.Contains(s, out, text)
+			}
+			for _, r := range s.planErasure(flags).Records {
+				require.NotEmpty(s, r.Obstacle, r.Subject)
+			}
+			s.removeObstacles(flags)
+			s.run(0, "erase -reason asked -id "+cart)
 
-				var outcome ops.ErasureOutcome
-				require.NoError(s, json.Unmarshal(s.stdout("erase -json -reason asked "+flags), &outcome))
-				assert.True(s, outcome.IsComplete)
-				assert.Empty(s, s.markedTables())
-				assert.Empty(s, s.planErasure("-id "+customer).Records)
-				s.run(0, "verify")
-			})
+			var outcome ops.ErasureOutcome
+			require.NoError(s, json.Unmarshal(s.stdout("erase -json -reason asked "+flags), &outcome))
+			assert.True(s, outcome.IsComplete)
+			assert.Empty(s, s.markedTables())
+			assert.Empty(s, s.planErasure("-id "+customer).Records)
+			s.run(0, "verify")
 		})
 	}
 }
@@ -59,7 +58,7 @@ func (s *shell) removeObstacles(flags string) {
 }
 
 func TestEraseByIDWaitsForTheDecisionsAboutListedRecords(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	job := s.recordMarked(s.Context(), occurrence.Record{Trigger: "a", IdempotencyID: customer})
 	s.publish(relay.Message{Kind: "mail", Key: "shop", ID: "own", Payload: append([]byte(customer+" "), markedJSON...)},
 		relay.Message{Kind: "mail", Key: "shop", ID: "other", Payload: []byte("a printer named " + customer)})
@@ -82,7 +81,7 @@ func TestEraseByIDWaitsForTheDecisionsAboutListedRecords(t *testing.T) {
 }
 
 func TestEraseByIDNeedsTheMarkOfAPreviewWithAWarning(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	s.recordMarked(s.Context(), occurrence.Record{Trigger: "a", IdempotencyID: "order-7"})
 	assert.Contains(t, s.run(exitFound, "erase -reason asked -id 7"), "the preview has a warning")
 	seen := s.planErasure("-id 7").Seen
@@ -97,7 +96,7 @@ func TestEraseByIDNeedsTheMarkOfAPreviewWithAWarning(t *testing.T) {
 }
 
 func TestEraseTakesEitherSubjectsOrAnID(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	job := string(subjectOfJob(s.recordMarked(s.Context(), occurrence.Record{Trigger: "a", IdempotencyID: customer})))
 	for _, line := range []string{"-reason r", "-reason r -id " + customer + " " + job, "-reason r -tenant us " + job, "-id " + customer, "-reason r -limit -1 -id " + customer} {
 		s.run(exitError, "erase "+line)
@@ -106,7 +105,7 @@ func TestEraseTakesEitherSubjectsOrAnID(t *testing.T) {
 }
 
 func TestEraseRefusesRepeatedAndEmptyFlags(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	s.recordMarked(s.Context(), occurrence.Record{Trigger: "a", IdempotencyID: "order-7"})
 	for flags, want := range map[string]string{
 		"-id order-8 -id order-7": "takes one value", "-id order-7 -tenant=": "it is empty", "-id order-7 -seen=": "it is empty", "order-7": "write -id before it",

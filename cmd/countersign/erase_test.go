@@ -85,6 +85,6 @@ func TestImportStartsOver(t *testing.T) {
 }
 
 func TestKeyStoreCanBeOnAServer(t *testing.T) {
-	keys := newShell(t, "postgres")
+	keys := newPostgresShell(t)
 	succeed(t, "confirm-keys", "-reason", "checked", "-keys", serverenv.Postgres.Address(t), "-keys-tables", keys.tables, migratedFile(t))
 }

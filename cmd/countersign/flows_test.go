@@ -26,7 +26,8 @@ type flowShell struct {
 
 var checkoutFlow = flow.Define[string, string]("checkout", flow.Options{Attempts: 1, Concurrency: 1})
 
-func newFlowShell(sh *shell, ids ...string) *flowShell {
+func newFlowShell(t *testing.T, ids ...string) *flowShell {
+	sh := newShell(t)
 	s := &flowShell{shell: sh, worker: occurrence.NewWorker(sh.db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})}
 	refund := flow.Undo(func(context.Context, string, int) error {
 		s.refunds++
@@ -68,75 +69,69 @@ func (s *flowShell) copied(out, words string) string {
 }
 
 func TestStatusLeadsToTheOutcomeOfAHeldFlow(t *testing.T) {
-	onEachBackend(t, func(sh *shell) {
-		s := newFlowShell(sh, "stuck-1", "stuck-2", "stuck-3", "waits")
-		out := s.run(exitFound, "status")
-		assert.Regexp(s, `flow +flow:checkout +4 +\S+ +0 +3 +3 flows are held`, out) // a replay can be due by now
-		assert.Contains(s, out, `flow:checkout: signal "settled" in step "settlement" (1)`)
-		assert.Contains(s, out, "the carrier is away")
-		assert.NotContains(s, out, "without-undo")
+	s := newFlowShell(t, "stuck-1", "stuck-2", "stuck-3", "waits")
+	out := s.run(exitFound, "status")
+	assert.Regexp(s, `flow +flow:checkout +4 +\S+ +0 +3 +3 flows are held`, out) // a replay can be due by now
+	assert.Contains(s, out, `flow:checkout: signal "settled" in step "settlement" (1)`)
+	assert.Contains(s, out, "the carrier is away")
+	assert.NotContains(s, out, "without-undo")
 
-		result, failure := s.copied(out, "-result"), s.copied(out, "-error")
-		assert.Contains(s, s.run(exitError, result), "not JSON")
-		s.run(exitError, failure)
-		s.run(exitError, result+" -done")
-		result = strings.Replace(result, placeholderResult, `"label"`, 1)
-		assert.Contains(s, s.run(0, result+" -dry-run"), "nothing was changed")
-		assert.Contains(s, s.run(0, result), "is now given the outcome")
-		s.work()
-		assert.Regexp(s, `completed +- +"label"`, s.run(0, "show -payload stuck-1"))
-		assert.NotContains(s, s.run(0, "show stuck-1"), `"label"`)
+	result, failure := s.copied(out, "-result"), s.copied(out, "-error")
+	assert.Contains(s, s.run(exitError, result), "not JSON")
+	s.run(exitError, failure)
+	s.run(exitError, result+" -done")
+	result = strings.Replace(result, placeholderResult, `"label"`, 1)
+	assert.Contains(s, s.run(0, result+" -dry-run"), "nothing was changed")
+	assert.Contains(s, s.run(0, result), "is now given the outcome")
+	s.work()
+	assert.Regexp(s, `completed +- +"label"`, s.run(0, "show -payload stuck-1"))
+	assert.NotContains(s, s.run(0, "show stuck-1"), `"label"`)
 
-		assert.Contains(s, s.run(0, "retry -reason again checkout"), "2 done")
-		s.work()
-		s.run(exitError, "outcome -step ship -error lost -reason gone flow:checkout")
-		assert.Contains(s, s.run(0, "outcome -step ship -error lost -reason gone -all flow:checkout"), "2 done")
-		s.work()
-		assert.Equal(s, 2, s.refunds)
-		assert.Regexp(s, `failed +\S+ +flow:checkout stuck-2 +.*lost`, s.run(0, "list -state failed checkout"))
-		assert.NotContains(s, s.run(0, "status -max-age 1ns"), "countersign.flow")
-		assert.Contains(s, s.run(0, "acts"), "outcome")
-	})
+	assert.Contains(s, s.run(0, "retry -reason again checkout"), "2 done")
+	s.work()
+	s.run(exitError, "outcome -step ship -error lost -reason gone flow:checkout")
+	assert.Contains(s, s.run(0, "outcome -step ship -error lost -reason gone -all flow:checkout"), "2 done")
+	s.work()
+	assert.Equal(s, 2, s.refunds)
+	assert.Regexp(s, `failed +\S+ +flow:checkout stuck-2 +.*lost`, s.run(0, "list -state failed checkout"))
+	assert.NotContains(s, s.run(0, "status -max-age 1ns"), "countersign.flow")
+	assert.Contains(s, s.run(0, "acts"), "outcome")
 }
 
 func TestStatusFindsAnEndlessWaitBehindManyFlows(t *testing.T) {
-	onEachBackend(t, func(sh *shell) {
-		s := newFlowShell(sh, "waits")
-		req := occurrence.RecordOccurrences{Scope: countersign.DefaultScope()}
-		for n := range 510 {
-			req.Records = append(req.Records, occurrence.Record{Trigger: checkoutFlow.Trigger(), IdempotencyID: fmt.Sprint(n), Payload: []byte(`""`), Delay: 24 * time.Hour})
-		}
-		_, err := s.db.RecordOccurrences(s.Context(), req)
-		require.NoError(s, err)
-		assert.Contains(s, s.run(0, "status -max-age 1ns"), `the time of its next run (510); signal "settled" in step "settlement" (1)`+"\n")
-	})
+	s := newFlowShell(t, "waits")
+	req := occurrence.RecordOccurrences{Scope: countersign.DefaultScope()}
+	for n := range 510 {
+		req.Records = append(req.Records, occurrence.Record{Trigger: checkoutFlow.Trigger(), IdempotencyID: fmt.Sprint(n), Payload: []byte(`""`), Delay: 24 * time.Hour})
+	}
+	_, err := s.db.RecordOccurrences(s.Context(), req)
+	require.NoError(s, err)
+	assert.Contains(s, s.run(0, "status -max-age 1ns"), `the time of its next run (510); signal "settled" in step "settlement" (1)`+"\n")
 }
 
 func TestCancelAsksWhetherAFlowIsUndone(t *testing.T) {
-	onEachBackend(t, func(sh *shell) {
-		s := newFlowShell(sh, "a", "b", "c")
-		assert.Regexp(s, `waiting +- +flow:checkout a +waits for signal "settled"`, s.run(0, "list -state waiting flow:checkout"))
-		assert.Contains(s, s.run(exitFound, "cancel -reason test -state waiting -all checkout"), "0 done, 0 changed meanwhile, 3 refused")
-		job := "job/" + occurrence.ID(countersign.DefaultScope(), checkoutFlow.Trigger(), "a")
-		refusal := s.run(exitFound, "cancel -reason test "+job)
-		assert.Contains(s, s.run(0, s.copied(refusal, "-without-undo")), "is now cancelled")
-		s.work()
-		assert.Zero(s, s.refunds)
+	s := newFlowShell(t, "a", "b", "c")
+	assert.Regexp(s, `waiting +- +flow:checkout a +waits for signal "settled"`, s.run(0, "list -state waiting flow:checkout"))
+	assert.Contains(s, s.run(exitFound, "cancel -reason test -state waiting -all checkout"), "0 done, 0 changed meanwhile, 3 refused")
+	job := "job/" + occurrence.ID(countersign.DefaultScope(), checkoutFlow.Trigger(), "a")
+	refusal := s.run(exitFound, "cancel -reason test "+job)
+	assert.Contains(s, s.run(0, s.copied(refusal, "-without-undo")), "is now cancelled")
+	s.work()
+	assert.Zero(s, s.refunds)
 
-		undo := s.copied(s.run(0, "show b"), "undo -tables")
-		s.run(0, undo+" -dry-run")
-		s.work()
-		assert.Zero(s, s.refunds)
-		s.run(0, undo)
-		s.work()
-		assert.Equal(s, 1, s.refunds)
+	undo := s.copied(s.run(0, "show b"), "undo -tables")
+	s.run(0, undo+" -dry-run")
+	s.work()
+	assert.Zero(s, s.refunds)
+	s.run(0, undo)
+	s.work()
+	assert.Equal(s, 1, s.refunds)
 
-		s.run(0, "pause -reason test checkout")
-		assert.Contains(s, s.run(0, "undo -reason test -state waiting -all flow:checkout"), "1 done")
-		s.work()
-		assert.Equal(s, 1, s.refunds)
-		s.run(0, "resume -reason test flow:checkout")
-		s.work()
-		assert.Equal(s, 2, s.refunds)
-	})
+	s.run(0, "pause -reason test checkout")
+	assert.Contains(s, s.run(0, "undo -reason test -state waiting -all flow:checkout"), "1 done")
+	s.work()
+	assert.Equal(s, 1, s.refunds)
+	s.run(0, "resume -reason test flow:checkout")
+	s.work()
+	assert.Equal(s, 2, s.refunds)
 }

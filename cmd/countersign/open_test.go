@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/command"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -37,5 +38,28 @@ func TestSilentServerIsNoted(t *testing.T) {
 		interrupt()
 		assert.Equal(t, exitError, code, name)
 		assert.Contains(t, errs.String(), "has not answered yet", name)
+	}
+}
+
+// The commands are the same for all backends, so most other tests run only on SQLite.
+func TestCommandsOpenEachKindOfDatabase(t *testing.T) {
+	kinds := map[string]func(*testing.T) *shell{"sqlite": newShell, "postgres": newPostgresShell, "mongo": newMongoShell}
+	for kind, start := range kinds {
+		t.Run(kind, func(t *testing.T) {
+			s := start(t)
+			job := s.recordMarked(s.Context(), occurrence.Record{Trigger: "invoice", IdempotencyID: customer})
+			s.fail(s.claim(job.Scope, "invoice"))
+			assert.Contains(s, s.run(exitFound, "status"), "invoice")
+			assert.Contains(s, s.run(0, "list invoice"), job.ID)
+			assert.Contains(s, s.run(0, "retry -reason r invoice"), "1 done")
+			s.complete(job)
+			require.NotEmpty(s, s.markedTables())
+			s.run(0, "erase -reason asked job/"+job.ID)
+			assert.Empty(s, s.markedTables())
+			s.run(0, "verify")
+
+			other := &shell{T: t, tables: s.tables + "x_"}
+			assert.Contains(s, other.run(exitError, "status"), "check its name, and -tables")
+		})
 	}
 }

@@ -5,8 +5,10 @@ import (
 	"database/sql"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -50,10 +52,24 @@ func dumpSchema(t *testing.T, file string) (statements string) {
 	return statements
 }
 
-func migratedFile(t *testing.T) string {
+// migratedFiles has the bytes of a new SQLite file for each list of flags, because a migration takes longer than most
+// tests.
+var migratedFiles = map[string][]byte{}
+
+// migratedFile returns a new SQLite file, as the command migrate leaves it with these flags.
+func migratedFile(t *testing.T, flags ...string) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "migrated.db")
-	succeed(t, "migrate", file)
+	key := strings.Join(flags, " ")
+	if content := migratedFiles[key]; content != nil {
+		require.NoError(t, os.WriteFile(file, content, 0o600))
+		return file
+	}
+	succeed(t, slices.Concat([]string{"migrate"}, flags, []string{file})...)
+	require.NoFileExists(t, file+"-wal")
+	content, err := os.ReadFile(file)
+	require.NoError(t, err)
+	migratedFiles[key] = content
 	return file
 }
 

@@ -24,36 +24,35 @@ func (s *shell) runWords(code int, line string) string {
 }
 
 func TestSlipsChangeNothing(t *testing.T) {
-	onEachBackend(t, func(s *shell) {
-		job := "job/" + s.quarantine(tenant("eu"), "invoice", "1")
-		other := "job/" + s.record(tenant("us"), occurrence.Record{Trigger: "remind", IdempotencyID: "2", DataSubject: "ann"})
-		before := s.stdout("export")
-		for line, want := range map[string]string{
-			"cancel -reason r -all -tenant ''":                "-tenant is empty",
-			"cancel -reason r -all -tenant eu -tenant=":       "-tenant is empty",
-			"cancel -reason r -dry-run -trigger ''":           "-trigger is empty",
-			"cancel -reason r -all -name ''":                  "-name is empty",
-			"cancel -reason r -all -state ''":                 "-state is empty",
-			"cancel -reason r -seen '' " + job:                "-seen is empty",
-			"cancel -reason r -all ''":                        "an argument is empty",
-			"limits -reason r -reset -tenant '' invoice":      "-tenant is empty",
-			"erase -data-subject ann -reason -dry-run":        "-reason has no value, because -dry-run follows",
-			"erase -data-subject ann -reason -json":           `{"error":"-reason has no value`,
-			"confirm-keys -keys keys.db -reason -dryrun":      "-reason has no value",
-			"drop-observer -reason r -tenant eu":              "the arguments are [DATABASE] OBSERVER",
-			"console -operator -read-only":                    "-operator has no value",
-			"cancel -all -reason invoice":                     `"invoice" follows it: if that is the value, write -reason=invoice`,
-			"retry -all -reason outbox":                       `the list "outbox" follows`,
-			"erase -data-subject ann -reason staging.db":      "a database follows",
-			"cancel -reason r " + job + " \u2013dry-run":      "looks like the flag -dry-run",
-			"cancel -reason r " + job + " dry-run":            "is neither a record name",
-			"cancel -reason r " + job + " owner/order-1":      "is not possible for owner/order-1",
-			"cancel " + job + " -reason test orders " + other: "is neither a record name",
-		} {
-			assert.Contains(s, s.runWords(exitError, line), want, line)
-		}
-		assert.Equal(s, before, s.stdout("export"))
-	})
+	s := newShell(t)
+	job := "job/" + s.quarantine(tenant("eu"), "invoice", "1")
+	other := "job/" + s.record(tenant("us"), occurrence.Record{Trigger: "remind", IdempotencyID: "2", DataSubject: "ann"})
+	before := s.stdout("export")
+	for line, want := range map[string]string{
+		"cancel -reason r -all -tenant ''":                "-tenant is empty",
+		"cancel -reason r -all -tenant eu -tenant=":       "-tenant is empty",
+		"cancel -reason r -dry-run -trigger ''":           "-trigger is empty",
+		"cancel -reason r -all -name ''":                  "-name is empty",
+		"cancel -reason r -all -state ''":                 "-state is empty",
+		"cancel -reason r -seen '' " + job:                "-seen is empty",
+		"cancel -reason r -all ''":                        "an argument is empty",
+		"limits -reason r -reset -tenant '' invoice":      "-tenant is empty",
+		"erase -data-subject ann -reason -dry-run":        "-reason has no value, because -dry-run follows",
+		"erase -data-subject ann -reason -json":           `{"error":"-reason has no value`,
+		"confirm-keys -keys keys.db -reason -dryrun":      "-reason has no value",
+		"drop-observer -reason r -tenant eu":              "the arguments are [DATABASE] OBSERVER",
+		"console -operator -read-only":                    "-operator has no value",
+		"cancel -all -reason invoice":                     `"invoice" follows it: if that is the value, write -reason=invoice`,
+		"retry -all -reason outbox":                       `the list "outbox" follows`,
+		"erase -data-subject ann -reason staging.db":      "a database follows",
+		"cancel -reason r " + job + " \u2013dry-run":      "looks like the flag -dry-run",
+		"cancel -reason r " + job + " dry-run":            "is neither a record name",
+		"cancel -reason r " + job + " owner/order-1":      "is not possible for owner/order-1",
+		"cancel " + job + " -reason test orders " + other: "is neither a record name",
+	} {
+		assert.Contains(s, s.runWords(exitError, line), want, line)
+	}
+	assert.Equal(s, before, s.stdout("export"))
 }
 
 func TestEmptyFileIsNoLostDatabase(t *testing.T) {
@@ -68,28 +67,27 @@ func TestEmptyFileIsNoLostDatabase(t *testing.T) {
 }
 
 func TestSeenIsCheckedForEachRecord(t *testing.T) {
-	onEachBackend(t, func(s *shell) {
-		first := "job/" + s.quarantine(tenant("eu"), "invoice", "1")
-		second := "job/" + s.quarantine(tenant("eu"), "invoice", "2")
-		waiting := "job/" + s.record(tenant("eu"), occurrence.Record{Trigger: "remind", IdempotencyID: "3"})
-		gone := "job/" + strings.Repeat("0", 64)
-		_, seen, _ := strings.Cut(string(s.stdout("list -json invoice")), `"seen":"`)
-		seen, _, _ = strings.Cut(seen, `"`)
-		cancel := func(code int, jobs ...string) string {
-			return s.run(code, "cancel -reason r -seen "+seen+" "+strings.Join(jobs, " "))
-		}
+	s := newShell(t)
+	first := "job/" + s.quarantine(tenant("eu"), "invoice", "1")
+	second := "job/" + s.quarantine(tenant("eu"), "invoice", "2")
+	waiting := "job/" + s.record(tenant("eu"), occurrence.Record{Trigger: "remind", IdempotencyID: "3"})
+	gone := "job/" + strings.Repeat("0", 64)
+	_, seen, _ := strings.Cut(string(s.stdout("list -json invoice")), `"seen":"`)
+	seen, _, _ = strings.Cut(seen, `"`)
+	cancel := func(code int, jobs ...string) string {
+		return s.run(code, "cancel -reason r -seen "+seen+" "+strings.Join(jobs, " "))
+	}
 
-		before := s.stdout("export")
-		assert.Contains(s, cancel(exitFound, first, waiting), waiting+" is not as you have seen it")
-		require.Equal(s, before, s.stdout("export"))
-		out := cancel(exitFound, first, gone, second)
-		assert.Equal(s, 2, strings.Count(out, "is now cancelled"), out)
-		assert.Equal(s, 1, strings.Count(out, "there is no "+gone), out)
-	})
+	before := s.stdout("export")
+	assert.Contains(s, cancel(exitFound, first, waiting), waiting+" is not as you have seen it")
+	require.Equal(s, before, s.stdout("export"))
+	out := cancel(exitFound, first, gone, second)
+	assert.Equal(s, 2, strings.Count(out, "is now cancelled"), out)
+	assert.Equal(s, 1, strings.Count(out, "there is no "+gone), out)
 }
 
 func TestLinesThatResembleSlipsKeepTheirMeaning(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	job := "job/" + s.quarantine(tenant("eu"), "invoice", "1")
 	other := "job/" + s.quarantine(tenant("us"), "invoice", "2")
 	for _, line := range []string{"list -tenant '' -trigger '' -name '' -state ''", "errors -tenant ''", "limits -tenant ''"} {
@@ -142,7 +140,7 @@ func TestNewFileNeedsANameThatIsMeant(t *testing.T) {
 }
 
 func TestPruneSaysItsPeriodsInWords(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	for period, want := range map[string]string{"6m": "6 minutes", "90m": "90 minutes", "1h": "1 hour", "36h": "36 hours", "4w": "28 days"} {
 		for _, flag := range []string{"", "-dry-run", "-json"} {
 			assert.Contains(t, s.run(0, "prune -answers "+period+" "+flag), "more than "+want+" ago", flag)
@@ -152,7 +150,7 @@ func TestPruneSaysItsPeriodsInWords(t *testing.T) {
 }
 
 func TestFlagInAnotherSpellingIsNoReason(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	s.record(tenant("us"), occurrence.Record{Trigger: "remind", IdempotencyID: "1", DataSubject: "ann"})
 	// The first word ends a line of a script from Windows.
 	for _, word := range []string{"-dry-run\r", "-Dry-Run", "\u00a0-dry-run"} {
@@ -163,7 +161,7 @@ func TestFlagInAnotherSpellingIsNoReason(t *testing.T) {
 }
 
 func TestJobWithoutAnIDChangesNoOther(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	job := "job/" + s.quarantine(tenant("eu"), "invoice", "1")
 	before := s.stdout("export")
 	assert.Contains(t, s.runWords(exitError, "cancel -reason r "+job+" job/"), "has no id")
@@ -171,7 +169,7 @@ func TestJobWithoutAnIDChangesNoOther(t *testing.T) {
 }
 
 func TestReasonCanBeAJobKindBesideAName(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	s.quarantine(tenant("eu"), "invoice", "1")
 	s.quarantine(tenant("eu"), "cleanup", "2")
 	assert.Contains(t, s.runWords(0, "cancel -all -name invoice -reason cleanup"), "1 record: 1 done")

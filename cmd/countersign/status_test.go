@@ -14,20 +14,19 @@ import (
 )
 
 func TestStatusNamesLateWork(t *testing.T) {
-	onEachBackend(t, func(s *shell) {
-		scope := countersign.DefaultScope()
-		s.record(scope, occurrence.Record{Trigger: "remind", IdempotencyID: "order-1", Delay: 30*24*time.Hour + time.Hour})
-		assert.NotContains(s, s.run(0, "status -max-age 1ns"), "late,")
-		assert.Contains(s, s.run(0, "list -state waiting"), "due in 30d")
+	s := newShell(t)
+	scope := countersign.DefaultScope()
+	s.record(scope, occurrence.Record{Trigger: "remind", IdempotencyID: "order-1", Delay: 30*24*time.Hour + time.Hour})
+	assert.NotContains(s, s.run(0, "status -max-age 1ns"), "late,")
+	assert.Contains(s, s.run(0, "list -state waiting"), "due in 30d")
 
-		id := s.record(scope, occurrence.Record{Trigger: "export", IdempotencyID: "march"})
-		assert.NotContains(s, s.run(0, "status -max-age 1d"), "late,")
-		_, late, _ := strings.Cut(s.run(exitFound, "status -max-age 1ns"), "late,")
-		assert.Contains(s, late, "job trigger/default/default/export")
-		assert.NotContains(s, late, "remind")
-		s.run(exitFound, "status -json -max-age 1ns")
-		assert.Regexp(s, `waiting, due \w+ ago`, s.run(0, "show job/"+id))
-	})
+	id := s.record(scope, occurrence.Record{Trigger: "export", IdempotencyID: "march"})
+	assert.NotContains(s, s.run(0, "status -max-age 1d"), "late,")
+	_, late, _ := strings.Cut(s.run(exitFound, "status -max-age 1ns"), "late,")
+	assert.Contains(s, late, "job trigger/default/default/export")
+	assert.NotContains(s, late, "remind")
+	s.run(exitFound, "status -json -max-age 1ns")
+	assert.Regexp(s, `waiting, due \w+ ago`, s.run(0, "show job/"+id))
 }
 
 func TestLateWorkChangesTheExitCodeOnlyOnRequest(t *testing.T) {
@@ -47,10 +46,3 @@ func TestLateWorkChangesTheExitCodeOnlyOnRequest(t *testing.T) {
 type stoppedClock time.Time
 
 func (c stoppedClock) Now() time.Time { return time.Time(c) }
-
-func TestDatabaseWithoutTablesGetsAdviceForTheCommand(t *testing.T) {
-	onEachBackend(t, func(s *shell) {
-		other := &shell{T: s.T, tables: s.tables + "x_"}
-		assert.Contains(s, other.run(exitError, "status"), "check its name, and -tables")
-	})
-}

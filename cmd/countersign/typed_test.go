@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -31,33 +30,37 @@ type shell struct {
 	tables string
 }
 
-// onEachBackend runs a test on an empty store of each kind.
-func onEachBackend(t *testing.T, test func(s *shell)) {
-	for _, kind := range []string{"sqlite", "postgres", "mongo"} {
-		t.Run(kind, func(t *testing.T) { test(newShell(t, kind)) })
-	}
+// newShell returns a shell on an empty SQLite store.
+func newShell(t *testing.T) *shell {
+	t.Helper()
+	const tables = "typed_"
+	file := migratedFile(t, "-tables", tables)
+	return openShell(t, file, "sqlite://"+file, tables)
 }
 
-func newShell(t *testing.T, kind string) *shell {
+// newPostgresShell names its database as SQLAlchemy does.
+func newPostgresShell(t *testing.T) *shell {
 	t.Helper()
-	s := &shell{T: t, tables: fmt.Sprintf("typed_%x_", rand.Uint64())}
-	name := filepath.Join(t.TempDir(), "shop.db")
-	url := "sqlite://" + name
-	switch kind {
-	case "postgres":
-		name = serverenv.Postgres.Address(t)
-		url = regexp.MustCompile(`^postgres(ql)?://`).ReplaceAllLiteralString(name, "postgresql+psycopg://")
-	case "mongo":
-		name = serverenv.Mongo.Address(t)
-		url = name
-	}
+	dsn := serverenv.Postgres.Address(t)
+	url := regexp.MustCompile(`^postgres(ql)?://`).ReplaceAllLiteralString(dsn, "postgresql+psycopg://")
+	return openShell(t, dsn, url, fmt.Sprintf("typed_%x_", rand.Uint64()))
+}
+
+func newMongoShell(t *testing.T) *shell {
+	t.Helper()
+	uri := serverenv.Mongo.Address(t)
+	return openShell(t, uri, uri, fmt.Sprintf("typed_%x_", rand.Uint64()))
+}
+
+// openShell opens a store by its name, and lets commands find it by its URL.
+func openShell(t *testing.T, name, url, tables string) *shell {
+	t.Helper()
 	t.Setenv(databaseVariable, "")
 	t.Setenv(commonVariable, url+"\r")
-	db, err := openForTest(t, name, s.tables, command.Create)
+	db, err := openForTest(t, name, tables, command.Create)
 	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, errors.Join(dropTables(db, s.tables), db.Close())) })
-	s.db = db
-	return s
+	t.Cleanup(func() { require.NoError(t, errors.Join(dropTables(db, tables), db.Close())) })
+	return &shell{T: t, db: db, tables: tables}
 }
 
 func dropTables(db backend, tables string) error {
@@ -138,59 +141,58 @@ func twins(scope countersign.Scope, trigger string) (a, b, prefix string) {
 }
 
 func TestOperatorsTypeWhatTheyKnow(t *testing.T) {
-	onEachBackend(t, func(s *shell) {
-		eu := tenant("eu")
-		first := s.quarantine(eu, "invoice", "order-1")
-		second := s.quarantine(tenant("us"), "invoice", "order-2")
-		other := s.quarantine(eu, "ship", "order-1")
-		running := s.record(eu, occurrence.Record{Trigger: "export", IdempotencyID: "order-3"})
-		s.claim(eu, "export")
-		a, b, prefix := twins(eu, "remind")
-		later := s.record(eu, occurrence.Record{Trigger: "remind", IdempotencyID: a, NotBefore: time.Now().Add(time.Hour)})
-		twin := s.record(eu, occurrence.Record{Trigger: "remind", IdempotencyID: b, NotBefore: time.Now().Add(time.Hour)})
-		schedule := occurrence.Schedule{ID: "nightly", Trigger: "export", Cron: "0 3 * * *", Payload: []byte("1")}
-		require.NoError(s, s.db.SetSchedule(s.Context(), occurrence.SetSchedule{Scope: eu, Schedule: schedule}))
+	s := newShell(t)
+	eu := tenant("eu")
+	first := s.quarantine(eu, "invoice", "order-1")
+	second := s.quarantine(tenant("us"), "invoice", "order-2")
+	other := s.quarantine(eu, "ship", "order-1")
+	running := s.record(eu, occurrence.Record{Trigger: "export", IdempotencyID: "order-3"})
+	s.claim(eu, "export")
+	a, b, prefix := twins(eu, "remind")
+	later := s.record(eu, occurrence.Record{Trigger: "remind", IdempotencyID: a, NotBefore: time.Now().Add(time.Hour)})
+	twin := s.record(eu, occurrence.Record{Trigger: "remind", IdempotencyID: b, NotBefore: time.Now().Add(time.Hour)})
+	schedule := occurrence.Schedule{ID: "nightly", Trigger: "export", Cron: "0 3 * * *", Payload: []byte("1")}
+	require.NoError(s, s.db.SetSchedule(s.Context(), occurrence.SetSchedule{Scope: eu, Schedule: schedule}))
 
-		for line, want := range map[string][]string{
-			"list jobs":                        {first, second, other},
-			"list jobs -newest -since 1w":      {other, second, first},
-			"list invoice":                     {first, second},
-			"list -trigger invoice -tenant us": {second},
-			"-state running list":              {running},
-			"list jobs -since 2999-01-01":      nil,
-			"find " + first[:8]:                {first},
-		} {
-			var got []string
-			for _, field := range strings.Fields(s.run(0, line)) {
-				if id, isJob := strings.CutPrefix(field, "job/"); isJob {
-					got = append(got, id)
-				}
+	for line, want := range map[string][]string{
+		"list jobs":                        {first, second, other},
+		"list jobs -newest -since 1w":      {other, second, first},
+		"list invoice":                     {first, second},
+		"list -trigger invoice -tenant us": {second},
+		"-state running list":              {running},
+		"list jobs -since 2999-01-01":      nil,
+		"find " + first[:8]:                {first},
+	} {
+		var got []string
+		for _, field := range strings.Fields(s.run(0, line)) {
+			if id, isJob := strings.CutPrefix(field, "job/"); isJob {
+				got = append(got, id)
 			}
-			assert.Equal(s, want, got, line)
 		}
-		assert.Regexp(s, `schedule/shop/eu/nightly +active +\S+T03:00:00Z +export every day at 03:00`, s.run(0, "list schedules"))
-		for _, name := range []string{second[:8], "job/" + second[:8], "order-2"} {
-			assert.Contains(s, s.run(0, "show "+name), "1  job/"+second)
-		}
-		ambiguous := s.run(exitError, "cancel -reason r job/"+prefix)
-		assert.Contains(s, ambiguous, "ambiguous")
-		assert.Contains(s, ambiguous, later)
-		assert.Contains(s, ambiguous, twin)
+		assert.Equal(s, want, got, line)
+	}
+	assert.Regexp(s, `schedule/shop/eu/nightly +active +\S+T03:00:00Z +export every day at 03:00`, s.run(0, "list schedules"))
+	for _, name := range []string{second[:8], "job/" + second[:8], "order-2"} {
+		assert.Contains(s, s.run(0, "show "+name), "1  job/"+second)
+	}
+	ambiguous := s.run(exitError, "cancel -reason r job/"+prefix)
+	assert.Contains(s, ambiguous, "ambiguous")
+	assert.Contains(s, ambiguous, later)
+	assert.Contains(s, ambiguous, twin)
 
-		assert.Contains(s, s.run(0, "show job/"+later), "to run it now")
-		s.run(0, "run -reason r "+later[:12])
-		assert.Equal(s, later, s.claim(eu, "remind").ID)
+	assert.Contains(s, s.run(0, "show job/"+later), "to run it now")
+	s.run(0, "run -reason r "+later[:12])
+	assert.Equal(s, later, s.claim(eu, "remind").ID)
 
-		assert.Contains(s, s.run(0, "retry -reason r -dry-run invoice"), "would retry 2 of 2 records")
-		assert.Contains(s, s.run(0, "retry -reason r invoice"), "2 records: 2 done")
-		list := s.run(0, "list")
-		assert.Contains(s, list, other)
-		assert.NotContains(s, list, "invoice")
-	})
+	assert.Contains(s, s.run(0, "retry -reason r -dry-run invoice"), "would retry 2 of 2 records")
+	assert.Contains(s, s.run(0, "retry -reason r invoice"), "2 records: 2 done")
+	list := s.run(0, "list")
+	assert.Contains(s, list, other)
+	assert.NotContains(s, list, "invoice")
 }
 
 func TestActionsOnAllThatAFilterFinds(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	for _, name := range []string{"eu", "us"} {
 		s.quarantine(tenant(name), "invoice", "1")
 		s.record(tenant(name), occurrence.Record{Trigger: "remind", IdempotencyID: "2", NotBefore: time.Now().Add(time.Hour)})
@@ -236,7 +238,7 @@ func TestDecisionsOnAllNeedAPreview(t *testing.T) {
 
 // Scripts that were written for release 1c69713 mean the trigger.
 func TestTriggerWithTheNameOfAKind(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	job := s.quarantine(tenant("eu"), "deliveries", "1")
 	assert.Contains(t, s.run(0, "list deliveries"), job)
 	assert.Equal(t, "nothing\n", s.run(0, "list delivery"))
@@ -244,7 +246,7 @@ func TestTriggerWithTheNameOfAKind(t *testing.T) {
 }
 
 func TestFilesWithTheNamesOfKindsAndTriggers(t *testing.T) {
-	s := newShell(t, "sqlite")
+	s := newShell(t)
 	job := s.quarantine(tenant("eu"), "invoice", "1")
 	t.Chdir(t.TempDir())
 	prefix := strings.TrimPrefix(job, "job/")[:12]
