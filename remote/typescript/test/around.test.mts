@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { describe, it } from "node:test";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { type Around, Discard, type Job, Never } from "countersign-client";
-import { gate, newKind, startServer } from "./server.mjs";
+import { fewAtOnce, gate, newKind, startServer } from "./server.mjs";
 import { startWorker } from "./workers.mjs";
 
 const { url, client, read, reaches } = await startServer();
@@ -14,7 +14,7 @@ async function fail(): Promise<never> {
   throw new Error("the handler has failed");
 }
 
-describe("the hook around handlers", { concurrency: true }, () => {
+describe("the hook around handlers", fewAtOnce, () => {
   it("gives them its context, and sees what they throw or return as an error", async (t) => {
     const kind = newKind();
     const tenant = new AsyncLocalStorage<string>();

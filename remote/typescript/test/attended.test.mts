@@ -3,14 +3,14 @@ import { describe, it } from "node:test";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { type ClaimOccurrencesRequest, ClaimOccurrencesRequestSchema, ListLeasesRequestSchema } from "countersign-client/proto";
 import { startRewritingProxy } from "./proxies.mjs";
-import { eventually, gate, newKind, startServer } from "./server.mjs";
+import { eventually, fewAtOnce, gate, newKind, startServer } from "./server.mjs";
 import { startWorker } from "./workers.mjs";
 
 const { url, client, read, reaches } = await startServer();
 
 const anotherProcess = toBinary(ClaimOccurrencesRequestSchema, create(ClaimOccurrencesRequestSchema, { process: "another" }));
 
-describe("an attended claim", { concurrency: true }, () => {
+describe("an attended claim", fewAtOnce, () => {
   it("takes no job after its worker has stopped", async (t) => {
     const kind = newKind();
     const sent = gate<ClaimOccurrencesRequest>();

@@ -8,11 +8,11 @@ import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { Client, CountersignError, insertJob, RefusedError } from "countersign-client";
 import { FlowResultSchema } from "countersign-client/proto";
 import { type Fault, startHttpProxy } from "./proxies.mjs";
-import { newKind, startProgram, startServer, temporaryFolder, token } from "./server.mjs";
+import { fewAtOnce, newKind, patienceMs, startProgram, startServer, temporaryFolder, token } from "./server.mjs";
 
 const { url, client, read } = await startServer();
 
-describe("a client", { concurrency: true }, () => {
+describe("a client", fewAtOnce, () => {
   it("records a job with its options, once", async () => {
     const kind = newKind();
     const options = { id: "a", priority: -3, orderKey: "o", uniqueKey: "u", limitKey: "l", tenant: "eu", delayMs: 2 ** 32 - 0.1 };
@@ -42,7 +42,7 @@ describe("a client", { concurrency: true }, () => {
       { status: 400, type: "application/json", body: '{"code": "invalid_argument"}' },
     ];
     const proxy = await startHttpProxy(t, url, (_, count) => faults[count - 1]);
-    const recorded = await new Client({ url: proxy.url, token }).record(kind, 1);
+    const recorded = await new Client({ url: proxy.url, token, retryForMs: patienceMs }).record(kind, 1);
     assert.equal(proxy.count("RecordOccurrence"), faults.length + 1);
     assert(recorded.alreadyRecorded);
     assert.match(recorded.idempotencyId, /^[A-Z2-7]{26}$/); // or retention would keep it for ever

@@ -2,13 +2,13 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { Client, insertJob, NewJob, PartlyRecordedError, RefusedError } from "countersign-client";
 import { type Fault, startHttpProxy } from "./proxies.mjs";
-import { newKind, startServer, token, workToken } from "./server.mjs";
+import { fewAtOnce, newKind, startServer, token, workToken } from "./server.mjs";
 
 const { url, client, read } = await startServer();
 
 const thousand = Array.from({ length: 1_000 }, (_, n) => n);
 
-describe("reading and cancelling", { concurrency: true }, () => {
+describe("reading and cancelling", fewAtOnce, () => {
   it("finds a job by either id, and needs its rights", async () => {
     const kind = newKind();
     const eu = { tenant: "eu" };
@@ -40,7 +40,8 @@ describe("reading and cancelling", { concurrency: true }, () => {
   });
 });
 
-describe("recordAll", { concurrency: true }, () => {
+// These tests run one after another, because a large batch keeps the server from answering others.
+describe("recordAll", () => {
   it("gives the jobs the shared options and their own", async () => {
     const kind = newKind();
     const runAt = new Date("2100-01-01");

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { CompleteOccurrencesRequestSchema, CompleteOccurrencesResponseSchema, ErrorSchema } from "countersign-client/proto";
 import { type Fault, startHttpProxy, startRewritingProxy, startTcpProxy } from "./proxies.mjs";
-import { eventually, gate, newKind, startServer } from "./server.mjs";
+import { eventually, fewAtOnce, gate, newKind, startServer } from "./server.mjs";
 import { aborted, startWorker } from "./workers.mjs";
 
 const { url, client, reaches } = await startServer();
@@ -14,7 +14,7 @@ function refusal(type: string): Fault {
   return { status: 400, type: "application/json", body: JSON.stringify({ details: [{ type: ErrorSchema.typeName, value }] }) };
 }
 
-describe("a worker on a bad network", { concurrency: true }, () => {
+describe("a worker on a bad network", fewAtOnce, () => {
   const firstCallFaults: [string, Fault][] = [
     ["ReadCapabilities", { status: 404 }],
     ["Attend", { status: 403 }],
@@ -100,7 +100,7 @@ describe("a worker on a bad network", { concurrency: true }, () => {
       const proxy = await startHttpProxy(t, url, (method) => (isArmed && method === "RenewOccurrenceLease" ? fault : undefined));
       const [begun, end] = [gate<AbortSignal>(), gate()];
       await client.record(kind, 1);
-      const { logged } = startWorker(t, { url: proxy.url, leaseMs: 1_500 }, kind, (_, { signal }) => (isArmed = true, begun.open(signal), end.opened));
+      const { logged } = startWorker(t, { url: proxy.url, leaseMs: 6_000 }, kind, (_, { signal }) => (isArmed = true, begun.open(signal), end.opened));
       await aborted(await begun.opened);
       await eventually(() => logged.includes(message));
       end.open();

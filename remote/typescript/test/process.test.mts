@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { newKind, startProgram, startServer } from "./server.mjs";
+import { fewAtOnce, newKind, startProgram, startServer } from "./server.mjs";
 
 const { url, client, read, reaches } = await startServer();
 
@@ -20,11 +20,11 @@ function startWorkerProcess(kind: string, options: object, body: string, before 
   return startProgram(source, url);
 }
 
-describe("a worker's process", { concurrency: true }, () => {
+describe("a worker's process", fewAtOnce, () => {
   for (const http2 of [false, true]) {
     it(`exits by itself after SIGTERM, without a warning, with http2: ${String(http2)}`, async () => {
       const kind = newKind();
-      const jobs = await Promise.all(Array.from({ length: 20 }, () => client.record(kind, 1)));
+      const jobs = await client.recordAll(kind, Array(20).fill(1));
       const body = 'console.log("begun"); await Promise.all(Array.from({ length: 20 }, () => sleep(1e6, 0, { signal })));';
       const program = startWorkerProcess(kind, { http2, stopTimeoutMs: 10 }, body);
       await program.prints("begun\n".repeat(20));
@@ -61,7 +61,7 @@ describe("a worker's process", { concurrency: true }, () => {
     await client.record(kind, "blocks", { priority: 1 });
     await client.record(kind, "waits", { id: "waits" });
     const before = 'import { readSync } from "node:fs";';
-    const program = startWorkerProcess(kind, { leaseMs: 2_000 }, "console.log(`ran ${job.payload}`); readSync(0, Buffer.alloc(1));", before);
+    const program = startWorkerProcess(kind, { leaseMs: 6_000 }, "console.log(`ran ${job.payload}`); readSync(0, Buffer.alloc(1));", before);
     await program.prints("ran blocks");
     for (let taken = 0; taken < 2; ) {
       const { jobs } = await client.store.claimOccurrences({ worker: `other-${taken}`, triggers: [kind], max: 2, wait: { seconds: 30n } });

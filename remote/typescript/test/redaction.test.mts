@@ -11,7 +11,7 @@ import { Discard, Never } from "countersign-client";
 import got from "got";
 import nodeFetch from "node-fetch";
 import { pino } from "pino";
-import { newKind, startServer } from "./server.mjs";
+import { fewAtOnce, newKind, startServer } from "./server.mjs";
 import { startWorker } from "./workers.mjs";
 
 const { url, client, reaches } = await startServer();
@@ -54,7 +54,7 @@ async function fail(t: TestContext, handler: () => unknown, state = "quarantined
   return { stored: lastError, logged: errors[0] };
 }
 
-describe("the error of a handler", { concurrency: true }, () => {
+describe("the error of a handler", fewAtOnce, () => {
   for (const [name, get] of Object.entries(clients)) {
     it(`keeps only the origin of a request of ${name}`, async (t) => {
       const urls = ["hooks/", "hang-up/", "moved/", "page/", "it's a/", "?key="].map((path) => `${origin}/${path}${secret}`);

@@ -15,6 +15,12 @@ export const workToken = "w".repeat(32);
 /** Has all rights, but only for the tenant eu. */
 export const tenantToken = "t".repeat(32);
 
+/** The options of a suite. Its tests share a server, and a worker gives a server only a few seconds to answer. */
+export const fewAtOnce = { concurrency: 4 };
+
+/** Only guards against a hang. */
+export const patienceMs = 300_000;
+
 const scopes = [{ eventStore: "default" }];
 const rights = ["record", "work", "define", "read", "register", "operate", "signal-flows", "cancel-flows", "read-flows"];
 
@@ -49,7 +55,7 @@ export async function startServer(...args: string[]) {
   const [line] = (await Promise.race([once(server.stdout, "data"), closed])) as [unknown];
   const url = /listening on (\S+)/.exec(String(line))?.[1];
   assert(url, log);
-  const client = new Client({ url, token });
+  const client = new Client({ url, token, retryForMs: patienceMs });
 
   const read = (id: string, namespace = "default") => client.store.getOccurrence({ id, scope: { eventStore: "default", namespace } });
   /** Waits until a job has the state, and returns it. */
@@ -67,7 +73,7 @@ export function newKind(): string {
 }
 
 export async function eventually<T>(find: () => T | Promise<T>): Promise<Exclude<T, false | undefined>> {
-  for (let tries = 0; tries < 1_200; tries++) {
+  for (let tries = 0; tries < patienceMs / 100; tries++) {
     const found = await find();
     if (found !== false && found !== undefined) return found as Exclude<T, false | undefined>;
     await sleep(Math.min(10 * tries, 100));

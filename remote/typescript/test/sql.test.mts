@@ -5,7 +5,7 @@ import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { insertFlow, insertJob, type Job } from "countersign-client";
 import { createTable, insertedJobs } from "countersign-client/testing";
 import pg from "pg";
-import { eventually, gate, newKind, startServer } from "./server.mjs";
+import { eventually, fewAtOnce, gate, newKind, startServer } from "./server.mjs";
 import { startWorker } from "./workers.mjs";
 
 const connectionString = process.env.COUNTERSIGN_TEST_POSTGRES_DSN;
@@ -33,7 +33,7 @@ function find(trigger: string, idempotencyId: string, namespace = "default") {
   return client.store.getOccurrence({ trigger, idempotencyId, scope: { eventStore: "default", namespace } }).catch(() => undefined);
 }
 
-describe("insertJob", { concurrency: true }, () => {
+describe("insertJob", fewAtOnce, () => {
   it("gives a job after a commit, and none after a rollback", async (t) => {
     const kind = newKind();
     const got = gate<Job>();

@@ -9,7 +9,7 @@ import { ReleaseOccurrenceRequestSchema } from "countersign-client/proto";
 import { pino } from "pino";
 import winston from "winston";
 import { startHttpProxy, startRewritingProxy } from "./proxies.mjs";
-import { eventually, gate, newKind, startServer, tenantToken, token, workToken } from "./server.mjs";
+import { eventually, fewAtOnce, gate, newKind, startServer, tenantToken, token, workToken } from "./server.mjs";
 import { aborted, startWorker } from "./workers.mjs";
 
 const { url, client, read, reaches } = await startServer();
@@ -21,7 +21,7 @@ const returns = (id: string) =>
     return job.epoch > 0n && job.state === "waiting" && job;
   });
 
-describe("a worker", { concurrency: true }, () => {
+describe("a worker", fewAtOnce, () => {
   for (const http2 of [false, true]) {
     it(`works a job, with http2: ${String(http2)}`, async (t) => {
       const kind = newKind();
@@ -39,7 +39,7 @@ describe("a worker", { concurrency: true }, () => {
 
   it("claims only what it can begin, and completes in batches", async (t) => {
     const kind = newKind();
-    const jobs = await Promise.all(Array.from({ length: 20 }, () => client.record(kind, 1)));
+    const jobs = await client.recordAll(kind, Array(20).fill(1));
     const proxy = await startHttpProxy(t, url, () => undefined);
     const end = gate();
     let begun = 0;
@@ -54,7 +54,7 @@ describe("a worker", { concurrency: true }, () => {
 
   it("gives a kind no limit by default", async (t) => {
     const kind = newKind();
-    await Promise.all(Array.from({ length: 40 }, () => client.record(kind, 1)));
+    await client.recordAll(kind, Array(40).fill(1));
     const end = gate();
     let begun = 0;
     startWorker(t, { url, concurrency: 40 }, kind, () => (begun++, end.opened));
@@ -64,7 +64,7 @@ describe("a worker", { concurrency: true }, () => {
 
   it("keeps a slot from a kind that hangs", async (t) => {
     const [kind, other] = [newKind(), newKind()];
-    await Promise.all(Array.from({ length: 33 }, () => client.record(kind, 1)));
+    await client.recordAll(kind, Array(33).fill(1));
     const end = gate();
     let [hanging, others] = [0, 0];
     const worker = new Worker({ url, token, stopTimeoutMs: 0 }).job(kind, () => (hanging++, end.opened)).job(other, () => {
@@ -258,7 +258,7 @@ describe("a worker", { concurrency: true }, () => {
     const kind = newKind();
     const proxy = await startHttpProxy(t, url, () => undefined);
     const end = gate();
-    startWorker(t, { url: proxy.url, leaseMs: 1_500, timeoutMs: 1 }, kind, () => end.opened);
+    startWorker(t, { url: proxy.url, leaseMs: 6_000, timeoutMs: 1 }, kind, () => end.opened);
     const { id } = await client.record(kind, 1);
     await eventually(() => proxy.count("RenewOccurrenceLease") > 4);
     end.open();
@@ -363,7 +363,7 @@ describe("a worker", { concurrency: true }, () => {
   });
 });
 
-describe("a worker that stops", { concurrency: true }, () => {
+describe("a worker that stops", fewAtOnce, () => {
   it("completes only the jobs whose handlers have not taken the signal", async (t) => {
     const kind = newKind();
     const payloads = ["ignores", "throws", "tolerates", "looks late"];
