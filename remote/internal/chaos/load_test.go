@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync"
 	"testing"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/remote"
 	"github.com/countersign/countersign/remote/internal/cluster"
@@ -38,7 +38,7 @@ func chooseFaults(random *rand.Rand) []fault {
 		slices.Repeat([]fault{{killsServer: true}}, 2),
 		[]fault{{killsWorker: true, killsServer: true}, {stopsServer: true}},
 	)
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1" {
+	if tier.IsThorough() {
 		faults = slices.Repeat(faults, 4)
 	}
 	random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })

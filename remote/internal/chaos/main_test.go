@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/remote/internal/cluster"
 )
 
@@ -43,7 +44,12 @@ func TestChaos(t *testing.T) {
 	for _, kind := range processes.Kinds {
 		for name, s := range scenarios {
 			running.Go(func() {
-				t.Run(kind+"/"+name, func(t *testing.T) { runScenario(t, s, kind, program, seed) })
+				t.Run(kind+"/"+name, func(t *testing.T) {
+					if kind != "postgres" {
+						tier.Thorough(t)
+					}
+					runScenario(t, s, kind, program, seed)
+				})
 			})
 		}
 	}

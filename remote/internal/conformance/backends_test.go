@@ -15,27 +15,24 @@ import (
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/remote"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/storetest"
 )
 
 // A setup says how the cases reach a store.
 type setup struct {
-	newDatabase newDatabase
-	protocol    protocol
-	isBare      bool // the backend is only the client
-	rounds      int
+	protocol protocol
+	isBare   bool // the backend is only the client
+	rounds   int
 }
 
 // harness gives each handle a server and a handle of the store of its own, so that a case with two handles has two servers.
 func (s setup) harness(c storetest.Case, calls *tally) storetest.Harness {
 	features := []rules.Feature{rules.KeysUntilEnded, rules.ClosingGivenUp}
-	return storetest.Harness{Wire: s.isBare, Rounds: s.rounds, Supports: features, New: func(t storetest.T) storetest.Opener {
-		open := s.newDatabase(t)
-		return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
-			db, err := open(ctx, o)
-			if err != nil {
-				return nil, err
-			}
+	return storetest.Harness{Wire: s.isBare, Rounds: s.rounds, Supports: features, New: func(storetest.T) storetest.Opener {
+		medium := memory.NewMedium()
+		return func(_ context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
+			db := memory.OpenWith(medium, &memory.Options{Clock: o.Clock, Telemetry: o.Telemetry, Keys: o.Keys})
 			server, err := startServer(db, s.protocol, calls)
 			if err != nil {
 				return nil, err

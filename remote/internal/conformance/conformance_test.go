@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
 )
@@ -17,8 +18,6 @@ func TestMain(m *testing.M) {
 	log.SetOutput(io.Discard) // cases provoke warnings
 	os.Exit(m.Run())
 }
-
-var isThorough = os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1"
 
 // leftOut has the cases that can't pass through a client, each with the difference that the network interface has on purpose.
 var leftOut = map[string]string{
@@ -36,7 +35,7 @@ const losesEachMessage = "wire/each_message_of_a_request_lost"
 // HTTP/2, so they are left out over gRPC.
 var countsMessages = []string{losesEachMessage, "wire/network_that_goes_down", "wire/faults_at_random"}
 
-// shortForm has the cases that run on each database. The others only repeat there what the backends' own tests prove.
+// shortForm has the cases that CI runs where it does not run them all.
 var shortForm = []string{
 	"random/queues_follow_the_contract",
 	"random/events_follow_the_contract",
@@ -82,7 +81,7 @@ func cutsConnections(c storetest.Case) bool { return slices.Contains(c.Needs, st
 
 // protocolsToTest returns the protocols for the whole suite. Make thorough adds the default, which only encodes differently.
 func protocolsToTest() []protocol {
-	if isThorough {
+	if tier.IsThorough() {
 		return []protocol{overGRPC, overJSON, overDefault}
 	}
 	return []protocol{overGRPC, overJSON}
@@ -92,7 +91,10 @@ func protocolsToTest() []protocol {
 func TestBareClientConforms(t *testing.T) {
 	for _, p := range protocolsToTest() {
 		t.Run(p.name, func(t *testing.T) {
-			s := setup{newDatabase: inMemory(t), protocol: p, isBare: true, rounds: 5}
+			if p.options.GRPC {
+				tier.Thorough(t) // CI has the cases over gRPC in TestCompletedClientConforms
+			}
+			s := setup{protocol: p, isBare: true, rounds: 5}
 			omitted := checksFirst
 			if p.options.GRPC {
 				omitted = slices.Concat(checksFirst, countsMessages)
@@ -105,23 +107,15 @@ func TestBareClientConforms(t *testing.T) {
 
 // With the store's other methods beside it, the client also passes the cases on events, operators and schedules.
 func TestCompletedClientConforms(t *testing.T) {
-	databases := []struct {
-		name string
-		open func(*testing.T) newDatabase
-	}{{"memory", inMemory}, {"sqlite", onSQLite}, {"postgres", onPostgres}, {"mongo", onMongo}}
-	for _, database := range databases {
-		for _, p := range protocolsToTest() {
-			t.Run(database.name+"/"+p.name, func(t *testing.T) {
-				s := setup{newDatabase: database.open(t), protocol: p, rounds: 10}
-				if database.name == "memory" {
-					cases := casesWhere(func(c storetest.Case) bool { return !cutsConnections(c) })
-					runCases(t, s, cases, least{cases: 95, calls: 4_000, hasEachMethod: true})
-					return
-				}
-				s.rounds = 2
-				runCases(t, s, casesWhere(isInShortForm), least{cases: len(shortForm), calls: 150})
-			})
-		}
+	for _, p := range protocolsToTest() {
+		t.Run(p.name, func(t *testing.T) {
+			if !p.options.GRPC && !tier.IsThorough() {
+				runCases(t, setup{protocol: p, rounds: 2}, casesWhere(isInShortForm), least{cases: len(shortForm), calls: 150})
+				return
+			}
+			cases := casesWhere(func(c storetest.Case) bool { return !cutsConnections(c) })
+			runCases(t, setup{protocol: p, rounds: 10}, cases, least{cases: 95, calls: 4_000, hasEachMethod: true})
+		})
 	}
 }
 

@@ -20,6 +20,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// patience is a time limit that no test reaches.
+const patience = time.Minute
+
 // The workers have their streams, and within the counted time each of their claims ends and is sent again.
 func TestThousandIdleWorkersCostNoMoreThanTen(t *testing.T) {
 	few := statementsOfIdleWorkers(t, 10)

@@ -5,6 +5,6 @@
 // cell, no job may be lost, run twice at once, or run again after it has completed.
 //
 // make test-faults installs the packages, and sets the flag -form to short, or with THOROUGH=1 to full. Without that flag, only the Go
-// worker runs the few rows that test the databases too. To run one row, pass a name such as RUN=TestFaults/lost_reply_to_claim/python
-// to make. The cells run side by side, and spend most of their time waiting.
+// worker runs a few rows: on SQLite, and with COUNTERSIGN_TEST_THOROUGH=1 on each database. To run one row, pass a name
+// such as RUN=TestFaults/lost_reply_to_claim/python to make. The cells run side by side, and mostly wait.
 package faults

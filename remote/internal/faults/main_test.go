@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 )
 
 var (
@@ -86,6 +87,9 @@ func (c cell) isPossible() bool {
 }
 
 func (c cell) isInPlainTest() bool {
+	if c.database != "sqlite" && !tier.IsThorough() {
+		return false
+	}
 	if c.has(overGRPC) {
 		return c.has(eachDatabase) && c.language.isGRPC
 	}

@@ -27,7 +27,7 @@ const (
 	alsoHTTP2     tag = 1 << iota // in the short form too
 	onlyHTTP2                     // in any form
 	onlyFull                      // not in the short form
-	eachDatabase                  // with the Go worker on all databases, without a form
+	eachDatabase                  // with the Go worker without a form, and in make thorough on all databases
 	overGRPC                      // with gRPC, also outside of the full form, unless the row has onlyFull
 	needsBalancer                 // it has no use for a database other than SQLite, and passes gRPC on only with overGRPC
 	notInGo                       // where no handler can hold up its worker
