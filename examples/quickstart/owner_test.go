@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -30,30 +31,26 @@ func TestTheTableIsTheSameOnEveryStoreHoweverOftenTheServiceIsKilled(t *testing.
 	first := table(t, "", "0")
 	assert.Regexp(t, `committed +17\nduplicates +6\nconflicts +2\nrefused +3\neffects +17\neach effect exists once +true`, first)
 	for _, on := range []struct {
-		name, store string
-		kills       []string
+		name   string
+		store  func(testing.TB) string
+		kills  []string
+		isInCI bool
 	}{
-		{"sqlite", "", []string{"1", "6", "12"}},
-		{"a file of the user's", filepath.Join(t.TempDir(), "shop.db"), []string{"6"}},
-		{"memory", "memory", []string{"6"}},
+		{"sqlite", func(testing.TB) string { return "" }, []string{"1", "6", "12"}, false},
+		{"a file of the user's", func(t testing.TB) string { return filepath.Join(t.TempDir(), "shop.db") }, []string{"6"}, true},
+		{"memory", func(testing.TB) string { return "memory" }, []string{"6"}, true},
+		{"postgres", serverenv.Postgres.Address, []string{"0", "6"}, false},
+		{"mongo", serverenv.Mongo.Address, []string{"0", "1"}, false},
 	} {
 		t.Run(on.name, func(t *testing.T) {
+			if !on.isInCI {
+				tier.Thorough(t)
+			}
 			t.Parallel()
+			store := on.store(t)
 			for _, kills := range on.kills {
-				assert.Equal(t, first, table(t, on.store, kills))
+				assert.Equal(t, first, table(t, store, kills))
 			}
 		})
 	}
-	t.Run("postgres", func(t *testing.T) {
-		t.Parallel()
-		for _, kills := range []string{"0", "6"} {
-			assert.Equal(t, first, table(t, serverenv.Postgres.Address(t), kills))
-		}
-	})
-	t.Run("mongo", func(t *testing.T) {
-		t.Parallel()
-		for _, kills := range []string{"0", "1"} {
-			assert.Equal(t, first, table(t, serverenv.Mongo.Address(t), kills))
-		}
-	})
 }

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -21,6 +22,7 @@ func TestFirstCommandCompilesNoDriverOfAServer(t *testing.T) {
 }
 
 func TestFailureOfTheBuildWithDriversIsPassedOn(t *testing.T) {
+	tier.Thorough(t)
 	t.Parallel()
 	folder := t.TempDir()
 	cmd := quickstart(t, "-store", "postgres://localhost:no-port/shop")
