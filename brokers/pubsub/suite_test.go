@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/brokers/pubsub"
 	"github.com/countersign/countersign/brokertest"
 	"github.com/countersign/countersign/internal/testing/brokerrun"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/storetest/netfault"
 	"github.com/stretchr/testify/require"
@@ -111,6 +112,7 @@ func (q *queue) publish(ctx context.Context, key string, payload []byte) error {
 }
 
 func TestKilledConsumersLoseNothing(t *testing.T) {
+	tier.Thorough(t)
 	t.Parallel()
 	brokerrun.KillConsumers(t, brokerrun.Broker{
 		Create: func(t *testing.T) (string, brokertest.Queue, brokertest.Queue) {

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/brokers/watermill"
 	"github.com/countersign/countersign/brokertest"
 	"github.com/countersign/countersign/internal/testing/brokerrun"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/relay"
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
@@ -138,6 +139,7 @@ func (q *topic) backlog(context.Context) (int, error) {
 }
 
 func TestSourceOnNATS(t *testing.T) {
+	tier.Thorough(t)
 	t.Parallel()
 	brokertest.Run(t, brokertest.Harness{
 		Broker: "nats-server " + server.VERSION, Client: "watermill-nats", Parallel: true, OrdersKeys: true, // without a Lease, because Watermill extends nothing
@@ -193,6 +195,7 @@ func TestSourceOnNATS(t *testing.T) {
 }
 
 func TestKilledConsumersLoseNothing(t *testing.T) {
+	tier.Thorough(t)
 	t.Parallel()
 	brokerrun.KillConsumers(t, brokerrun.Broker{
 		Create: func(t *testing.T) (string, brokertest.Queue, brokertest.Queue) {

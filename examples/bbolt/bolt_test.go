@@ -3,6 +3,7 @@ package bbolt_test
 import (
 	"context"
 	"errors"
+	"os"
 	"path/filepath"
 	"sync"
 	"testing"
@@ -68,7 +69,17 @@ func (h *handle) Close() (err error) {
 	return err
 }
 
+// skipUnlessThorough skips a test of the whole store. The engine is the same on every driver, so TestDriver finds most
+// faults of a driver much sooner.
+func skipUnlessThorough(t *testing.T) {
+	t.Helper()
+	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "1" {
+		t.Skip("rare: make thorough runs it")
+	}
+}
+
 func TestConformance(t *testing.T) {
+	skipUnlessThorough(t)
 	storetest.Run(t, storetest.Harness{
 		New: func(t storetest.T) storetest.Opener {
 			return (&shared{path: filepath.Join(t.TempDir(), "countersign.bolt")}).open

@@ -7,12 +7,14 @@ import (
 
 	csgorm "github.com/countersign/countersign/integrations/gorm"
 	"github.com/countersign/countersign/internal/testing/acceptance"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
 func TestFreshAndBusyProcessesAgree(t *testing.T) {
+	tier.Thorough(t)
 	at := acceptance.NewPlace(t, acceptance.Postgres)
 	first, orm := setups["postgres"].open(t, at)
 	openRows := func(_ context.Context, tx *csgorm.Tx) (func(), error) {

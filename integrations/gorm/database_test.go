@@ -6,12 +6,14 @@ import (
 	sqldriver "database/sql/driver"
 	"errors"
 	"fmt"
+	"path"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
 	csgorm "github.com/countersign/countersign/integrations/gorm"
 	"github.com/countersign/countersign/internal/testing/acceptance"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
@@ -64,6 +66,14 @@ func onEachSetup(t *testing.T, test func(*testing.T, setup)) {
 	}
 }
 
+// skipRareSetup lets CI run a slow test with only one setup for each database. Call it in the setup's subtest.
+func skipRareSetup(t *testing.T) {
+	t.Helper()
+	if name := path.Base(t.Name()); name != "postgres" && name != "glebarez" {
+		tier.Thorough(t)
+	}
+}
+
 type anyStore interface {
 	store.Backend
 	store.Transactor
@@ -108,6 +118,7 @@ func onGORM(tx *gorm.DB) acceptance.Tx {
 
 func TestAcceptance(t *testing.T) {
 	onEachSetup(t, func(t *testing.T, s setup) {
+		skipRareSetup(t)
 		acceptance.Run(t, s.kind, func(t *testing.T, at acceptance.Place) acceptance.Service {
 			db, orm := s.open(t, at)
 			handle, err := orm.DB()
@@ -139,6 +150,7 @@ func TestAcceptanceInTransactionOfGORM(t *testing.T) {
 	for name, s := range setups {
 		s.isPrepared = s.kind == acceptance.Postgres // SQLTx must unwrap both kinds of transaction
 		t.Run(name, func(t *testing.T) {
+			skipRareSetup(t)
 			acceptance.Run(t, s.kind, func(t *testing.T, at acceptance.Place) acceptance.Service {
 				if at.Kind == acceptance.SQLite {
 					at.DSN += "?_txlock=immediate&_busy_timeout=60000&_pragma=busy_timeout(60000)"

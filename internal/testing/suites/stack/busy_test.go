@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/acceptance"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
@@ -13,6 +14,7 @@ import (
 )
 
 func TestFreshAndBusyProcessesAgree(t *testing.T) {
+	tier.Thorough(t)
 	onEachDriver(t, func(t *testing.T, open opener) {
 		s := newShop(t, open, postgres.Options{})
 		acceptance.CompareFreshAndBusy(t, func(t *testing.T) acceptance.Process[*postgres.SQLTx] {

@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/acceptance"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
@@ -25,6 +27,7 @@ var errMine = errors.New("mine")
 func message(id string) once.Message { return once.Message{Handler: "place", ID: id} }
 
 func TestDriversPassAcceptance(t *testing.T) {
+	tier.Thorough(t)
 	t.Parallel()
 	for _, name := range []string{"otelsql", "otelsql_on_Connector", "wrapped"} { // the recipes have the others
 		t.Run(name, func(t *testing.T) {
@@ -76,6 +79,9 @@ func TestDriversFollowTheContract(t *testing.T) {
 	cases := storetest.Cases()
 	random := cases[slices.IndexFunc(cases, func(c storetest.Case) bool { return c.String() == backendtest.RandomTransactions })]
 	onEachDriver(t, func(t *testing.T, open opener) {
+		if !strings.HasSuffix(t.Name(), "/pq") { // CI takes one driver that shares no code with pgx
+			tier.Thorough(t)
+		}
 		for name, isCallers := range map[string]bool{"OnSQL": false, "TxSQL": true} {
 			t.Run(name, func(t *testing.T) {
 				random.Run(t, storetest.Harness{Rounds: 3, New: func(storetest.T) storetest.Opener {

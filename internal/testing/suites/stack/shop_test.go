@@ -12,6 +12,7 @@ import (
 
 	"github.com/XSAM/otelsql"
 	"github.com/countersign/countersign/internal/testing/acceptance"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
@@ -71,7 +72,10 @@ var drivers = map[string]opener{
 // runRecipe runs the recipe of a library on a handle of postgres.OpenDB, and on one of the library's usual driver.
 func runRecipe(t *testing.T, usual opener, start func(db *postgres.Store, handle *sql.DB) consumer) {
 	t.Run("OpenDB", func(t *testing.T) { runAcceptance(t, openOurs, start) })
-	t.Run("usual driver", func(t *testing.T) { runAcceptance(t, usual, start) })
+	t.Run("usual driver", func(t *testing.T) {
+		tier.Thorough(t)
+		runAcceptance(t, usual, start)
+	})
 }
 
 func onEachDriver(t *testing.T, test func(*testing.T, opener)) {

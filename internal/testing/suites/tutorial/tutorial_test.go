@@ -15,6 +15,7 @@ import (
 	// These keep the modules that the tutorial needs in go.mod.
 	_ "github.com/countersign/countersign/brokers/natsjetstream"
 	_ "github.com/countersign/countersign/countersigntest/sqlitetest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/nats-io/nats-server/v2/server"
@@ -41,6 +42,7 @@ type reader struct {
 }
 
 func TestTutorial(t *testing.T) {
+	tier.Thorough(t)
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip("it needs curl")
 	}
