@@ -21,6 +21,7 @@ type Condition struct {
 var (
 	// Failures hits each commit in turn: the commit fails, its reply is lost, or the process dies before it.
 	// Only make thorough lets the process die after each commit, and lets the commits of a worker with flows fail.
+	// A sample lets each commit fail, and has the other faults at every third one.
 	Failures = Condition{"failures", playFailures}
 
 	// Restores takes a backup before and after the messages of each step, loses the steps of the next 24 hours, and
@@ -58,6 +59,9 @@ func playFailures(tr *trial) {
 // playFault moves a fault from commit to commit. The last run has too few commits for it, and so is without a fault.
 func playFault(tr *trial, kind countersigntest.Fault, nameFormat string) {
 	for commit, wasHit := int64(1), true; wasHit; commit++ {
+		if kind != countersigntest.Unavailable && tr.skipsRun() {
+			continue
+		}
 		wasHit = false
 		tr.runOnSQLite(fmt.Sprintf(nameFormat, commit), func(r *run) {
 			r.fault.kind = kind
@@ -91,6 +95,9 @@ func playRetention(tr *trial) {
 func playRollouts(tr *trial) {
 	for turn := range tr.Steps {
 		for _, leader := range []string{"old", "new"} {
+			if tr.skipsRun() {
+				continue
+			}
 			tr.runOnSQLite(fmt.Sprintf("the %s code is faster for %d steps", leader, turn), func(r *run) {
 				r.start(r.Old)
 				r.start(r.Deploy)

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/stretchr/testify/assert"
 )
 
@@ -68,11 +69,12 @@ func At(sinceStart time.Duration, messages ...Message) Step { return Step{sinceS
 // the same in each delivery.
 type Message func(ctx context.Context, p *Process, sentAt time.Time) error
 
-// Check fails the test unless the books are right under every condition that applies.
+// Check fails the test unless the books are right under every condition that applies. Only make thorough has
+// [MongoRace] among them.
 func (r Recipe) Check(t *testing.T) {
 	t.Helper()
 	conditions := []Condition{Failures, Restores, Retention, PostgresRace}
-	if r.Tables == "" {
+	if r.Tables == "" && tier.IsThorough() {
 		conditions = append(conditions, MongoRace)
 	}
 	if r.Old != nil {
@@ -85,10 +87,12 @@ func (r Recipe) Check(t *testing.T) {
 
 // Expect fails the test unless the runs of one condition, taken together, have exactly these differences from Want:
 // "extra: " or "missing: ", followed by an entry. It pins a wrong form of a recipe, or a limit that its page names.
+//
+// Only make thorough makes all runs. CI ends when it has found the differences, and takes a sample if there are none.
 func (r Recipe) Expect(t *testing.T, c Condition, differences ...string) {
 	t.Helper()
 	t.Run(c.name, func(t *testing.T) {
-		tr := &trial{Recipe: r, t: t, differences: map[string]string{}}
+		tr := &trial{Recipe: r, t: t, expected: differences, differences: map[string]string{}}
 		c.play(tr)
 		t.Logf("%d runs", tr.runs)
 		found := slices.Sorted(maps.Keys(tr.differences))
@@ -103,10 +107,27 @@ func (r Recipe) Expect(t *testing.T, c Condition, differences ...string) {
 type trial struct {
 	Recipe
 	t           *testing.T
+	expected    []string // the differences
 	runs        int
+	candidates  int               // the runs about which skipsRun was asked
 	hasEffects  bool              // a run has written to the books of the other systems
 	emptyFile   []byte            // a SQLite database with all tables, so that no run has to migrate
 	differences map[string]string // each with the name of the first run that had it
+}
+
+// sampleInterval is the distance between the runs of a sample. It is odd, because runs vary their options in pairs.
+const sampleInterval = 3
+
+// skipsRun reports whether a sample leaves out the next run.
+func (tr *trial) skipsRun() bool {
+	tr.candidates++
+	return !tier.IsThorough() && len(tr.expected) == 0 && tr.candidates%sampleInterval != 1
+}
+
+// hasFoundAll reports whether CI needs no further run, because it expects differences and has found them.
+func (tr *trial) hasFoundAll() bool {
+	isMissing := func(difference string) bool { return tr.differences[difference] == "" }
+	return !tier.IsThorough() && len(tr.expected) > 0 && !slices.ContainsFunc(tr.expected, isMissing)
 }
 
 // check ends a run, and notes how its books differ from Want.

@@ -27,6 +27,9 @@ func playRestores(tr *trial) {
 			if again.hasOmission && !tr.hasEffects && !tier.IsThorough() {
 				continue // the run would only look at empty books
 			}
+			if tr.skipsRun() {
+				continue
+			}
 			tr.runOnSQLite(fmt.Sprintf("restore %+v, %s", s, again.name), func(r *run) {
 				s.loseDatabase(r)
 				r.hasOmission = again.hasOmission

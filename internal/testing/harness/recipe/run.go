@@ -73,6 +73,9 @@ func (tr *trial) newRun(t *testing.T, name string) *run {
 
 // runOnSQLite makes a run in a synctest bubble, where the library's own retries take no time.
 func (tr *trial) runOnSQLite(name string, play func(*run)) {
+	if tr.hasFoundAll() {
+		return
+	}
 	if tr.emptyFile == nil {
 		tr.emptyFile = newEmptyFile(tr.t, tr.Tables)
 	}
