@@ -27,13 +27,16 @@ func (n Namespace) Check() error {
 // WithTenant returns a context for a request of one tenant. Call it once, for example in your HTTP middleware. The
 // context acts like that of a job in the tenant's queue:
 //
-//   - Job kinds, flows and machines with the option PerTenant use this tenant.
+//   - Job kinds, flows and machines with the option PerTenant use this tenant. Such a machine refuses the owners of
+//     other tenants, and so does durable.History.
 //   - Outbox messages and effects belong to the tenant, unless they name another one.
 //   - Other job kinds keep their queue, but ops.EraseTenant erases the jobs that the request has recorded there.
 //     One with a unique key can stay, because others may share it.
 //
 // It replaces the tenant of ctx, and keeps its data subject. Pass the zero Namespace for work that serves all tenants.
-// It changes no id and no data subject, so put the tenant into those that are global, as in "acme/customer-7".
+//
+// All tenants share the ids of messages and owners, the keys of the outbox, and data subjects. Put the tenant into
+// these, as in "acme/order-7". Otherwise once.Do takes a tenant's message for a duplicate of another's with that id.
 func WithTenant(ctx context.Context, tenant Namespace) context.Context {
 	return datasubject.WithTenant(ctx, tenant.EventStore, tenant.Name)
 }

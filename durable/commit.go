@@ -94,7 +94,8 @@ type Commit struct {
 }
 
 // An OwnerLabel says with whom an owner is erased. The effects of its commit carry the owner's data subject, if it has
-// one, in place of that of the context.
+// one, in place of that of the context. A commit with a Tenant is refused for another tenant's owner, with an
+// [*OtherTenantError].
 type OwnerLabel struct {
 	DataSubject string                // replaces that of the owner; "" changes nothing
 	Tenant      countersign.Namespace // counts if the owner has none yet; the zero value changes nothing
@@ -128,8 +129,8 @@ func (c Commit) Check() error {
 	if err := valid.Text("tenant", c.Tenant, countersign.MaxIdentityBytes); err != nil {
 		return err
 	}
-	if c.Label != nil && c.Label.Tenant != (countersign.Namespace{}) {
-		if err := c.Label.Tenant.Check(); err != nil {
+	if c.Label != nil {
+		if err := checkTenant(c.Label.Tenant); err != nil {
 			return err
 		}
 	}

@@ -130,12 +130,12 @@ func (e *CorruptImageError) Is(target error) bool { return target == countersign
 
 // Recover loads the complete image of an owner and validates it. It returns the errors
 // of [Store.LoadOwner], and a [*CorruptImageError] if no sequence of commits can lead
-// to the image.
+// to the image. Like [History], it refuses the owner of another tenant than that of ctx.
 func Recover(ctx context.Context, s Store, owner string) (Image, error) {
 	if s == nil {
 		return Image{}, &countersign.MalformedError{Field: "store", Reason: "is nil"}
 	}
-	img, err := s.LoadOwner(ctx, LoadOwner{Owner: owner})
+	img, err := s.LoadOwner(ctx, LoadOwner{Owner: owner, Tenant: callerTenant(ctx)})
 	if err != nil {
 		return Image{}, err
 	}

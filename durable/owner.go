@@ -65,6 +65,9 @@ func (g Grant) Check() error { return AdvanceFence{Owner: g.Owner, Fence: g.Fenc
 // If the outcome stays unknown, the error is an [*UnknownOutcomeError], and you can call
 // Acquire again. If the owner exists in another mode, it is an [*IdentityConflictError].
 //
+// With [Machine].PerTenant and a tenant in ctx, a new owner belongs to that tenant, and another tenant's owner is an
+// [*OtherTenantError].
+//
 // If the host's store is a transaction of yours, the grant is valid only after that has
 // committed.
 func (h *Host[State, Command, Event]) Acquire(ctx context.Context, owner string) (Grant, error) {
@@ -78,11 +81,13 @@ func (h *untypedHost) acquire(ctx context.Context, owner string) (Grant, error) 
 	if err := h.machine.checkOwner(owner); err != nil {
 		return Grant{}, err
 	}
-	create := CreateOwner{Owner: owner, Mode: h.machine.mode}
+	tenant := h.machine.tenantOf(ctx)
+	create := CreateOwner{Owner: owner, Mode: h.machine.mode, Tenant: tenant}
 	if _, err := repeat.WhileUnknown(ctx, h.repeats, func() (Head, error) { return h.store.CreateOwner(ctx, create) }); err != nil {
 		return Grant{}, err
 	}
-	next := AdvanceFence{Owner: owner, Next: true} // one of unknown outcome is followed by a greater one
+	// A request of unknown outcome is followed by one for a greater fence.
+	next := AdvanceFence{Owner: owner, Next: true, Tenant: tenant}
 	head, err := repeat.WhileUnknown(ctx, h.repeats, func() (Head, error) { return h.store.AdvanceFence(ctx, next) })
 	if err != nil {
 		return Grant{}, err

@@ -21,6 +21,7 @@ import (
 //
 // An owner that does not exist or was erased is an [*UnknownOwnerError], also with [HostOptions].Create. A closed one can be read.
 // The other errors are those of the rules 1, 4 and 5 of [Host.Handle]. With an error, the state is the zero value.
+// A context without a tenant reads the owners of all tenants.
 func (h *Host[State, Command, Event]) State(ctx context.Context, owner string) (state State, position uint64, err error) {
 	position, err = h.untyped().readState(ctx, owner, &state)
 	return state, position, err
@@ -34,7 +35,8 @@ func (h *untypedHost) readState(ctx context.Context, owner string, into any) (po
 	if err := h.machine.checkOwner(owner); err != nil {
 		return 0, err
 	}
-	img, err := loadUnerased(ctx, h.store, owner, Parts{State: true})
+	tenant := h.machine.tenantOf(ctx)
+	img, err := loadUnerased(ctx, h.store, tenant, owner, Parts{State: true})
 	if err != nil {
 		return 0, err
 	}
@@ -43,7 +45,7 @@ func (h *untypedHost) readState(ctx context.Context, owner string, into any) (po
 	}
 	known, err := h.stateAt(ctx, Grant{Owner: owner}, nil, img, stateRequest{})
 	if is[*CorruptImageError](err) { // a history also ends early if the owner is erased between two pages
-		if _, loadErr := loadUnerased(ctx, h.store, owner, Parts{}); loadErr != nil {
+		if _, loadErr := loadUnerased(ctx, h.store, tenant, owner, Parts{}); loadErr != nil {
 			return 0, loadErr
 		}
 	}
@@ -59,16 +61,29 @@ func (h *untypedHost) readState(ctx context.Context, owner string, into any) (po
 //
 // It reads one page at a time, and ends at the position that the owner had when your loop began. An error ends it too. An owner that
 // does not exist or was erased is an [*UnknownOwnerError]. One in [Snapshot] mode has no history: that is a [*StateModeMismatchError].
+//
+// If ctx has a tenant, another tenant's owner is an [*OtherTenantError]. History does not know the machine, so that
+// also holds after the machine has lost [Machine].PerTenant. A context without a tenant reads all owners.
 func History(ctx context.Context, s Store, owner string, after uint64) iter.Seq2[Record, error] {
+	return historyFor(ctx, s, callerTenant(ctx), owner, after)
+}
+
+// historyFor is [History] for a tenant as in [LoadOwner].
+func historyFor(
+	ctx context.Context, s Store, tenant countersign.Namespace, owner string, after uint64,
+) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		if err := yieldHistory(ctx, s, owner, after, yield); err != nil {
+		if err := yieldHistory(ctx, s, tenant, owner, after, yield); err != nil {
 			yield(Record{}, err)
 		}
 	}
 }
 
 // yieldHistory loads the head with each page. ReadHistory would answer with an empty page for an owner that has been erased.
-func yieldHistory(ctx context.Context, s Store, owner string, after uint64, yield func(Record, error) bool) error {
+func yieldHistory(
+	ctx context.Context, s Store, tenant countersign.Namespace, owner string, after uint64,
+	yield func(Record, error) bool,
+) error {
 	switch {
 	case s == nil:
 		return &countersign.MalformedError{Field: "store", Reason: "is nil"}
@@ -77,7 +92,7 @@ func yieldHistory(ctx context.Context, s Store, owner string, after uint64, yiel
 	}
 	end := uint64(countersign.MaxInteger)
 	for {
-		img, err := loadUnerased(ctx, s, owner, Parts{State: true, StateAfter: after, HistoryLimit: foldPage})
+		img, err := loadUnerased(ctx, s, tenant, owner, Parts{State: true, StateAfter: after, HistoryLimit: foldPage})
 		if err != nil {
 			return err
 		}
@@ -104,8 +119,8 @@ func yieldHistory(ctx context.Context, s Store, owner string, after uint64, yiel
 }
 
 // loadUnerased loads parts of an owner that still has its data.
-func loadUnerased(ctx context.Context, s Store, owner string, parts Parts) (Image, error) {
-	img, err := s.LoadOwner(ctx, LoadOwner{Owner: owner, Parts: &parts})
+func loadUnerased(ctx context.Context, s Store, tenant countersign.Namespace, owner string, parts Parts) (Image, error) {
+	img, err := s.LoadOwner(ctx, LoadOwner{Owner: owner, Parts: &parts, Tenant: tenant})
 	if err == nil && img.Erased {
 		return Image{}, &erasedError{owner}
 	}

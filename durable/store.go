@@ -29,6 +29,10 @@ const (
 // If a context ends before the store has taken the request, nothing is written, and the
 // error matches both the context's error and [countersign.ErrRetryable]. If the context
 // ends later, the error may be an [*UnknownOutcomeError]. The result is never wrong.
+//
+// [CreateOwner], [LoadOwner], [AdvanceFence] and the Label of a [Commit] can name a tenant. Another tenant's owner is
+// then an [*OtherTenantError], before any other result that depends on the owner, such as a duplicate. A store that
+// ignores [Commit].Label ignores these tenants too.
 type Store interface {
 	// CreateOwner creates an owner at position 0. If the owner exists with the same
 	// mode, it is returned unchanged, with its current fence. If it exists with
@@ -98,6 +102,9 @@ type CreateOwner struct {
 	Owner string
 	Mode  Mode
 	Fence uint64 // the initial fence; 0 is allowed
+
+	// Tenant is optional. A new owner belongs to it, and another tenant's owner is refused: see [Store].
+	Tenant countersign.Namespace `json:",omitzero"`
 }
 
 // Check returns a [*countersign.MalformedError] or a [*countersign.LimitError] if the
@@ -109,6 +116,9 @@ func (r CreateOwner) Check() error {
 	if !r.Mode.Valid() {
 		return &countersign.MalformedError{Field: "mode", Reason: fmt.Sprintf("is %.40q, neither event_history nor snapshot", string(r.Mode))}
 	}
+	if err := checkTenant(r.Tenant); err != nil {
+		return err
+	}
 	return valid.Integer("fence", r.Fence)
 }
 
@@ -117,6 +127,9 @@ func (r CreateOwner) Check() error {
 type LoadOwner struct {
 	Owner string
 	Parts *Parts
+
+	// Tenant is optional. With it, another tenant's owner is refused: see [Store].
+	Tenant countersign.Namespace `json:",omitzero"`
 
 	// Unconfirmed, unless it is nil, lets the store return rows that its synchronous standby has not confirmed, and is
 	// set if it does. A [Host] passes it before a commit, which confirms all earlier ones. An adapter may ignore it.
@@ -205,6 +218,9 @@ type AdvanceFence struct {
 	// one, or the store's time in microseconds if that is greater. So no fence is given
 	// twice, even after a backup was restored.
 	Next bool
+
+	// Tenant is optional. With it, another tenant's owner is refused: see [Store].
+	Tenant countersign.Namespace `json:",omitzero"`
 }
 
 // Check returns a [*countersign.MalformedError] or a [*countersign.LimitError] if the

@@ -40,6 +40,7 @@ func withoutTenant(label reflect.Value) any {
 var resultMutants = []mutant{
 	{"compacts a page of the history", "results/owners", harms[durable.ReadHistory]("Bytes", compacted)},
 	{"cuts the reason of a closing", "results/closed_owners", harms[durable.EndOwner]("Reason", cutAt(1024))},
+	{"loads another tenant's owner", "results/tenants_of_owners concurrency/one_tenant_gets_a_new_owner", sends(func(_ *broken, r *durable.LoadOwner) { r.Tenant.Name = "" })},
 	{"lists the latest parked effect first", "results/effects", harms[relay.ListParked]("Parked", reversed)},
 	{"does not say that an event was erased", "results/personal_data", harms[eventlog.ReadEvents]("Erased", func(reflect.Value) any { return false })},
 	{"ignores the subject of a filter", "results/events", sends(func(_ *broken, r *eventlog.ReadEvents) { r.Filter.Subject = "" })},

@@ -210,7 +210,6 @@ func ownersGoWithTheirFirstTenant(s *jobStore) {
 	s.tell(inAlp, m, "alp/old", stayEvent{})
 	s.tell(inAlp, m, "alp/new", stayEvent{Effect: "timer", At: farFuture})
 	s.tell(inSea, m, "sea/new", stayEvent{})
-	s.tell(inAlp, m, "sea/new", stayEvent{Guest: "by mistake"})
 
 	outcome, err := ops.EraseTenant(s.Context(), s.db, byOfficer, alp, nil)
 	require.NoError(s, err)

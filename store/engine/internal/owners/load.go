@@ -20,6 +20,7 @@ var (
 	inboxOf      = table.NewQuery(schema.InboxTable, "owner_key", "", table.Confirmed)
 	outboxOf     = table.NewQuery(schema.OutboxTable, "owner_key", "", table.Confirmed)
 	sentByID     = table.With(schema.EffectByID, table.Show("owner_key effect_id accepted_at receipt_id"), table.Confirmed)
+	tenantByKey  = table.With(schema.LabelByKey, table.Show("tenant_hash"))
 	pendingAfter = table.NewQuery(schema.OutboxTable, "owner_key phase", "accepted_at effect_id", table.Merged)
 
 	historyPage = table.With(historyAfter, table.Show("position schema_version codec_version bytes"), table.MaxBytes(durable.MaxPageBytes), table.Confirmed)
@@ -42,6 +43,8 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 	var inbox *table.Read[schema.InboxRow]
 	var outbox, pending, sent *table.Read[schema.EffectRow]
 	var receipts *table.Read[schema.ReceiptRow]
+	var label *table.Read[schema.LabelRow]
+	tenant := hashTenant(req.Tenant)
 	head, err := view(ctx, o.db, o.rows, req.Owner, func(key int64, mode durable.Mode) []*driver.Read {
 		snapshot = table.Find(snapshotOf)
 		outbox = table.Find(outboxOf)
@@ -80,6 +83,10 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 			}
 		}
 		reads := []*driver.Read{&history.Read, &snapshot.Read, &inbox.Read, &outbox.Read, &receipts.Read, &pending.Read, &sent.Read}
+		if tenant != "" {
+			label = table.Find(tenantByKey, schema.LabelRow{LabelledKey: schema.OwnerTenantKey(req.Owner)})
+			reads = append(reads, &label.Read)
+		}
 		for _, read := range reads {
 			read.Unconfirmed = req.Unconfirmed
 		}
@@ -87,6 +94,11 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 	})
 	if err != nil {
 		return durable.Image{}, err
+	}
+	if label != nil && label.Found.Len() > 0 {
+		if err := ownerrows.CheckTenant(req.Owner, label.Row(0).Tenant, tenant); err != nil {
+			return durable.Image{}, err
+		}
 	}
 	img := durable.Image{Head: head, Partial: req.Parts != nil, History: records(history), Outbox: effects(outbox), Pending: effects(pending)}
 	for row := range snapshot.Each {

@@ -27,6 +27,7 @@ type Script struct {
 var Scripts = []Script{
 	{Name: "owners", needs: []suite.Need{suite.NeedOwners}, Run: compareOwners},
 	{Name: "closed_owners", needs: []suite.Need{suite.NeedOwners, suite.AnyOf(suite.NeedClosing, suite.NeedProjections, suite.NeedRetention)}, Run: compareClosedOwners},
+	{Name: "tenants_of_owners", needs: []suite.Need{suite.NeedOwners}, Run: compareTenantsOfOwners},
 	{Name: "effects", needs: []suite.Need{suite.NeedOwners, suite.NeedOutbox}, Run: compareEffects},
 	{Name: "messages", needs: []suite.Need{suite.NeedOutbox, suite.NeedSender}, Run: compareMessages},
 	{Name: "events", needs: []suite.Need{suite.NeedEvents}, Run: compareEvents},
