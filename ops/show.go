@@ -26,7 +26,9 @@ func Show(ctx context.Context, db store.Backend, subject countersign.Subject, o 
 	if err := check(ctx, db); err != nil {
 		return Story{}, err
 	}
-	return story.Read(ctx, storeOf(db), subject, o)
+	s := storeOf(db)
+	told, err := story.Read(ctx, s, subject, o)
+	return told, s.AsUnknown(subject, err)
 }
 
 // A Verdict says in a sentence how the records of a story are. See [model.Verdict] for the fields.

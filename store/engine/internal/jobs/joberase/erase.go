@@ -2,6 +2,7 @@ package joberase
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -80,17 +81,11 @@ func eraseJob(ctx context.Context, tx driver.Tx, req request, job jobqueue.Store
 	item := row.ToItem(req.Scope)
 	result := occurrence.Settled{State: item.State, Already: job.IsErased() && receipts.Len() == 0}
 	if !before.GivenUpAt.IsZero() {
-		giveUpJob := req
-		giveUpJob.ID = item.GiveUpID()
-		second, err := lockJob(ctx, tx, req.Scope, giveUpJob.ID)
+		isUnchanged, err := eraseCompensation(ctx, tx, req, item.GiveUpID())
 		if err != nil {
 			return occurrence.Settled{}, err
 		}
-		erased, err := eraseJob(ctx, tx, giveUpJob, second)
-		if err != nil {
-			return occurrence.Settled{}, err
-		}
-		result.Already = result.Already && erased.Already
+		result.Already = result.Already && isUnchanged
 	}
 	if result.Already {
 		return result, nil
@@ -109,6 +104,21 @@ func eraseJob(ctx context.Context, tx driver.Tx, req request, job jobqueue.Store
 		return result, err
 	}
 	return result, jobqueue.UnblockSuccessors(ctx, tx, req.Scope.EventStore, []schema.OccurrenceRow{before})
+}
+
+// eraseCompensation erases the job with this id, which compensates for that of the request. It has ended first, so
+// retention can have deleted it.
+func eraseCompensation(ctx context.Context, tx driver.Tx, req request, id string) (isUnchanged bool, err error) {
+	req.ID = id
+	job, err := lockJob(ctx, tx, req.Scope, id)
+	if _, isGone := errors.AsType[*occurrence.UnknownOccurrenceError](err); isGone {
+		return true, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	erased, err := eraseJob(ctx, tx, req, job)
+	return erased.Already, err
 }
 
 // recordErasure returns the entry in the audit log.
