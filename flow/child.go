@@ -192,6 +192,9 @@ func (b *startBatch) add(s *step, input []byte) {
 	start := flowstore.Start{
 		Step: s.Step, Input: input, OrderKey: s.orderKey, LimitKey: s.limitKey, Label: s.run.live.job.Label,
 	}
+	if s.isUndo() {
+		start.Label = datasubject.Parse(start.Label).AsOwed().Text()
+	}
 	b.steps = append(b.steps, s)
 	b.starts = append(b.starts, start)
 	b.bytes += len(input)

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/untyped"
@@ -28,7 +29,7 @@ import (
 // the same order key or unique key. An input that would hold the flow holds this job too.
 //
 // No job follows a flow that is replaced, aborted or erased. The erasure of a data subject waits for a job that is
-// enqueued already, and the erasure of the flow itself or of its tenant cancels it.
+// enqueued already, and for what h enqueues or sends. The erasure of the flow itself or of its tenant cancels the job.
 func (d *Flow[In, Out]) OnGiveUp(
 	w *occurrence.Worker, h func(ctx context.Context, input In, job occurrence.Claimed, cause error) error,
 ) {
@@ -71,7 +72,7 @@ func (d untypedFlow) onGiveUp(w *occurrence.Worker, h cleanUpHandler) {
 		if err != nil {
 			return jobstep.Of(job).NoteMisfit(err)
 		}
-		return interceptCleanUp(worker, flow, job, func() error { return h(ctx, input, job, &finalError{stored.Cause}) })
+		return interceptCleanUp(worker, flow, job, func() error { return h(datasubject.ForUndo(ctx), input, job, &finalError{stored.Cause}) })
 	})
 }
 

@@ -102,12 +102,14 @@ func Parse(text string) Label {
 
 // Named returns a copy of l that is about another person. subject is that person's name, and its hash becomes the
 // copy's Subject. If subject is instead a whole label, encoded by [Label.Text], Named returns that label, including its
-// tenant.
+// tenant. Work that is owed to a person stays so if it names the same person again.
 func (l Label) Named(subject string) Label {
 	if whole := Parse(subject); whole != (Label{}) {
 		return whole
 	}
-	l.Subject = Hash(subject)
+	if hash := Hash(subject); !l.IsOwedTo(hash) {
+		l.Subject = hash
+	}
 	return l
 }
 
@@ -136,18 +138,18 @@ func (l Label) ForKey(key string) Label {
 	}
 	for _, name := range names {
 		hash := Hash(name)
-		if inherited := HashInherited(hash); hash == l.Subject || inherited == l.Subject {
+		if inherited := HashInherited(hash); isSameHash(hash, l.Subject) || isSameHash(inherited, l.Subject) {
 			return Label{Subject: inherited}
 		}
 	}
 	return Label{}
 }
 
-// IsDroppedBy reports whether a new job would be stored without the person or the tenant that l identifies. A request
-// to erase their data would then miss the job. l is the label of the request or handler that enqueues the job.
+// IsDroppedBy reports whether a new job would have l's person or tenant only as its asker. A request to erase their
+// data can then leave the job alone. l is the label of the request or handler that enqueues the job.
 //
 // This can only happen if the job has a uniqueKey, and subject, the person named in the job itself, is empty: see
-// [Label.ForKey]. eventStore and namespace identify the job's queue.
+// [Label.ForJob]. eventStore and namespace identify the job's queue.
 func (l Label) IsDroppedBy(uniqueKey, subject, eventStore, namespace string) bool {
 	if uniqueKey == "" || subject != "" {
 		return false
@@ -186,6 +188,9 @@ type labelContext struct {
 	// replacesTenant says that the field tenantHash overrides the tenant in the field label. [WithTenant] sets the
 	// flag, and [With] and [WithSlot] clear it.
 	replacesTenant bool
+
+	owner             *projectedOwner // see [ForOwner]; nil outside of projections
+	hidesOwnersTenant bool            // [WithTenant] was called after [ForOwner]
 }
 
 // Value implements [context.Context]. It returns c itself for [Key], and asks the parent context for other keys.
@@ -284,7 +289,7 @@ const DefaultNamespace = "default"
 // [Slot.Fill].
 func WithTenant(ctx context.Context, eventStore, namespace string) context.Context {
 	c := derive(ctx)
-	c.eventStore, c.namespace = eventStore, namespace
+	c.eventStore, c.namespace, c.hidesOwnersTenant = eventStore, namespace, true
 	c.tenantHash, c.replacesTenant = LabelToPassOn("", eventStore, namespace).Tenant, true
 	return c
 }
@@ -307,9 +312,16 @@ func IsTenant(namespace string) bool {
 // job enqueues another. stored is the record's label, encoded by [Label.Text]. eventStore and namespace say where the
 // record is stored.
 //
-// A record in a tenant's own namespace is stored without the tenant's hash, so LabelToPassOn adds that hash.
+// A record in a tenant's own namespace is stored without the tenant's hash, so LabelToPassOn adds that hash. An asker
+// is not passed on, because a shared job also works for others.
 func LabelToPassOn(stored, eventStore, namespace string) Label {
 	label := Parse(stored)
+	if IsAsker(label.Subject) {
+		label.Subject = ""
+	}
+	if IsAsker(label.Tenant) {
+		label.Tenant = ""
+	}
 	if IsTenant(namespace) {
 		label.Tenant = HashTenant(eventStore, namespace)
 	}

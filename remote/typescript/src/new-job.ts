@@ -22,7 +22,8 @@ export interface NewJobOptions {
   limitKey?: string | undefined;
   /**
    * Whom the job is about, for an erasure. In a handler, the job inherits that of its job, unless this is empty. A job
-   * with a `uniqueKey` inherits it only if the key names it, as `digest/customer-7` names `customer-7`.
+   * with a `uniqueKey` inherits it only if the key names it, as `digest/customer-7` names `customer-7`. Otherwise the
+   * job only stores who has asked for it, and an erasure waits for it or lists it.
    */
   dataSubject?: string | undefined;
   /**
@@ -44,6 +45,7 @@ export function checkNewJob(kind: string, { delayMs, runAt }: NewJobOptions): vo
 }
 
 const labelPrefix = "countersign.label:";
+const askerMark = "000000000000";
 
 /** The hash in a label, which is stored format: see the Go package internal/datasubject. */
 function hashOf(...texts: string[]): string {
@@ -56,17 +58,23 @@ function hashOf(...texts: string[]): string {
   return hash.digest("hex").slice(0, 32);
 }
 
-/** What a job with a unique key inherits of its handler's label: see `Label.ForKey` in Go. */
+/** Marks a hash as that of somebody who has only asked for a job: see `Label.AsAsker` in Go. */
+function asAsker(hash: string): string {
+  return hash && askerMark + hash.slice(askerMark.length);
+}
+
+/** What a job with a unique key gets of its handler's label: see `Label.ForJob` in Go. */
 function labelForKey(label: string, key: string): string {
-  const subject = label.slice(labelPrefix.length).split("/")[0];
+  const [subject, tenant = ""] = label.slice(labelPrefix.length).split("/");
   if (!subject) return "";
+  const asker = asAsker(subject);
   const parts = [...key.matchAll(/[/:]/g)].flatMap(({ index }) => [key.slice(0, index), key.slice(index + 1)]);
   for (const part of [key, ...parts]) {
     const named = hashOf("countersign/data-subject/v1", part.trim());
     const inherited = hashOf("countersign/event-subject/v1", named);
-    if (subject === named || subject === inherited) return `${labelPrefix}${inherited}/`;
+    if (asker === asAsker(named) || asker === asAsker(inherited)) return `${labelPrefix}${inherited}/${asAsker(tenant)}`;
   }
-  return "";
+  return `${labelPrefix}${asker}/${asAsker(tenant)}`;
 }
 
 /** The data subject of a job that is recorded now. An empty string is none. */
@@ -79,7 +87,9 @@ export function dataSubjectOf({ dataSubject, uniqueKey }: NewJobOptions): string
 export function metaOf(options: NewJobOptions): string {
   const { meta, dataSubject, uniqueKey } = options;
   const job = currentJob.getStore();
-  const dropsSubject = job?.dataSubject && uniqueKey && !dataSubject && (!dataSubjectOf(options) || job.tenantHash);
+  const label = dataSubjectOf(options);
+  const keepsSubject = label !== "" && !label.startsWith(labelPrefix + askerMark);
+  const dropsSubject = job?.dataSubject && uniqueKey && !dataSubject && (!keepsSubject || job.tenantHash);
   return encodeMeta(job && !dropsSubject ? job.meta : "", meta);
 }
 

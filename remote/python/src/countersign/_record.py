@@ -17,6 +17,7 @@ from .v1 import store_pb as pb
 
 FLOW_PREFIX = "countersign.flow:"
 _LABEL_PREFIX = "countersign.label:"
+_ASKER_MARK = "000000000000"
 
 _current_job: ContextVar[pb.Claimed | None] = ContextVar("countersign.job", default=None)
 _propagator = TraceContextTextMapPropagator()
@@ -52,7 +53,8 @@ class JobOptions(TypedDict, total=False):
     data_subject: Key
     """Whom the job is about, for an erasure. In a handler, the job inherits that of its job, unless this is empty.
 
-    A job with a `unique_key` inherits it only if the key names it, as "digest/customer-7" names "customer-7".
+    A job with a `unique_key` inherits it only if the key names it, as "digest/customer-7" names "customer-7". Otherwise
+    the job only stores who has asked for it, and an erasure waits for it or lists it.
     """
     meta: Meta | None
     """Ids that follow the work, such as a request id, with 256 bytes in all. One that does not fit is left out, with a warning.
@@ -94,18 +96,24 @@ def _hash(*texts: str) -> str:
     return hashlib.sha256(b"".join(len(part).to_bytes(4) + part for part in encoded)).hexdigest()[:32]
 
 
+def _as_asker(hashed: str) -> str:
+    """Marks a hash as that of somebody who has only asked for a job: see `Label.AsAsker` in Go."""
+    return hashed and _ASKER_MARK + hashed[len(_ASKER_MARK) :]
+
+
 def _label_for_key(label: str, key: str) -> str:
-    """Returns what a job with a unique key inherits of its handler's label: see `Label.ForKey` in Go."""
-    subject = label.removeprefix(_LABEL_PREFIX).partition("/")[0]
+    """Returns what a job with a unique key gets of its handler's label: see `Label.ForJob` in Go."""
+    subject, _, tenant = label.removeprefix(_LABEL_PREFIX).partition("/")
     if not subject:
         return ""
+    asker = _as_asker(subject)
     parts = [part for at, char in enumerate(key) if char in "/:" for part in (key[:at], key[at + 1 :])]
     for name in (key, *parts):
         named = _hash("countersign/data-subject/v1", name.strip())
         inherited = _hash("countersign/event-subject/v1", named)
-        if subject in (named, inherited):
-            return f"{_LABEL_PREFIX}{inherited}/"
-    return ""
+        if asker in (_as_asker(named), _as_asker(inherited)):
+            return f"{_LABEL_PREFIX}{inherited}/{_as_asker(tenant)}"
+    return f"{_LABEL_PREFIX}{asker}/{_as_asker(tenant)}"
 
 
 def new_record(kind: str, payload: object, options: JobOptions, known: frozenset[str]) -> pb.RecordOccurrenceRequest:
@@ -121,7 +129,9 @@ def new_record(kind: str, payload: object, options: JobOptions, known: frozenset
     has_own_subject = bool(text("data_subject", data_subject))
     if data_subject is None and job:
         data_subject = _label_for_key(job.data_subject, unique_key) if unique_key else job.data_subject
-    drops_subject = job and job.data_subject and unique_key and not has_own_subject and (not data_subject or job.tenant_hash)
+    label = text("data_subject", data_subject)
+    keeps_subject = label and not label.startswith(_LABEL_PREFIX + _ASKER_MARK)
+    drops_subject = job and job.data_subject and unique_key and not has_own_subject and (not keeps_subject or job.tenant_hash)
     return pb.RecordOccurrenceRequest(
         trigger=text("kind", kind),
         payload=to_json(payload),
@@ -132,7 +142,7 @@ def new_record(kind: str, payload: object, options: JobOptions, known: frozenset
         order_key=text("order_key", options.get("order_key")),
         unique_key=unique_key,
         limit_key=text("limit_key", options.get("limit_key")),
-        data_subject=text("data_subject", data_subject),
+        data_subject=label,
         meta=encode_meta(job.meta if job and not drops_subject else "", options.get("meta")),
         scope=scope(options.get("tenant"), options.get("event_store")),
         cause=f"job/{job.id}" if job else "",
