@@ -31,7 +31,7 @@ func (n Namespace) Check() error {
 //     other tenants, and so does durable.History.
 //   - Outbox messages and effects belong to the tenant, unless they name another one.
 //   - Other job kinds keep their queue, but ops.EraseTenant erases the jobs that the request has recorded there.
-//     One with a unique key can stay, because others may share it.
+//     Others may share one with a unique key, so the erasure waits for that one or lists it.
 //
 // It replaces the tenant of ctx, and keeps its data subject. Pass the zero Namespace for work that serves all tenants.
 //

@@ -76,7 +76,8 @@ type RecordOptions struct {
 	// default is the person named in the context: see [countersign.WithDataSubject].
 	//
 	// A job with a UniqueKey can be shared by several people, so it gets that default only if the key names the person.
-	// An erasure then waits for the job to end. If you set DataSubject, an erasure cancels the job instead.
+	// An erasure then waits for the job to end. With any other key, the job only stores who has asked for it, and an
+	// erasure waits for up to a week or lists it. If you set DataSubject, an erasure cancels the job instead.
 	DataSubject string
 
 	Priority int    // jobs with a higher priority are claimed first: see [Record]

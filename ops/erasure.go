@@ -29,6 +29,8 @@ type ErasureOutcome = model.ErasureOutcome
 // or a handler with that name. Causes are only followed downwards, so the other jobs of a batch are not taken either. Under a key that
 // people share, single outbox messages are taken, and with each of them what a consumer has stored under the id of its publication.
 //
+// A flow that is cancelled or being undone has an Obstacle until it has ended.
+//
 // A payload is never a reason to erase. A scan only lists the dead letters that have the id in their content, and the outbox
 // messages that have it in their payload and to which no cause leads: see [DecideErasure].
 //
@@ -106,6 +108,9 @@ type DataSubjectErasure = model.DataSubjectErasure
 // DataSubjectRecords counts the records of a data subject. See [model.DataSubjectRecords] for the fields.
 type DataSubjectRecords = model.DataSubjectRecords
 
+// A FlowNotUndone is a flow that an erasure ends with steps that are not undone. See [model.FlowNotUndone] for the fields.
+type FlowNotUndone = model.FlowNotUndone
+
 // RecordsWithoutSubject is a result of [ListWithoutSubject]. See [model.RecordsWithoutSubject] for the fields.
 type RecordsWithoutSubject = model.RecordsWithoutSubject
 
@@ -116,6 +121,10 @@ type RecordsWithoutSubject = model.RecordsWithoutSubject
 // its unpublished messages of relay.Send. Then it deletes payloads, steps, answers, errors, outbox messages and dead
 // letters. The subject's owners go last, with their timers, when none of its work is left that could command them. The
 // ids of jobs, messages and owners stay, so that no work is repeated, and so does a call in doubt, without its data.
+//
+// It waits for a flow that is cancelled or being undone, for its children and for its clean-up. It also waits for the
+// jobs, flows and outbox messages that an undo or a clean-up has caused, unless they are not due for over a week. All
+// other flows end at once, and NotUndone has those with steps that are not undone.
 //
 // An owner or a schedule is the subject's only if the program says so, in durable.Machine or in
 // occurrence.ScheduleOptions. The others that the subject's work has created are listed in LeftAlone, and block nothing.
@@ -132,6 +141,10 @@ type RecordsWithoutSubject = model.RecordsWithoutSubject
 //
 // The same holds for a job whose unique key names the subject of its context, and for the ticks of a schedule whose id
 // does. Such a schedule stays in Remains until it is removed, or is set again with a DataSubject or the empty subject.
+//
+// Any other job with a unique key stores who has asked for it, and so does one that a projection enqueues for the
+// subject's owner. Others may share such a job, so the erasure never cancels it. It waits for the job and then erases
+// it, if that is no flow, is under a week old, and is due within that week. Otherwise the job is in LeftAlone.
 //
 // To erase only what a dry run has shown, pass its Seen in d. If records have come or gone since, nothing is erased,
 // and the error is a [*ChangedError]. A job's retry or progress is no change, but an owner's commit is.
@@ -176,7 +189,7 @@ type TenantRecords = model.TenantRecords
 //
 //  1. It pauses the tenant's job kinds, cancels its jobs and flows without undoing or compensating anything, removes its schedules, and
 //     discards its unpublished outbox messages. That includes the jobs that the tenant has caused in queues without a tenant,
-//     which inherit it for this purpose, unless they have a unique key.
+//     which inherit it for this purpose. NotUndone has the flows with steps that are not undone.
 //     It deletes the rows of new_jobs that ask for such jobs, also those that are dead letters.
 //  2. When no handler or relay holds a lease for any of these, it erases the records outside of the namespace:
 //     those jobs, outbox messages, answers, dead letters and the keys of named limits. Until then it returns with Remains.
@@ -185,6 +198,9 @@ type TenantRecords = model.TenantRecords
 //
 // A call in doubt, such as one that the erasure has interrupted, is not looked up any more. Its record stays for an operator, with the
 // idempotency key and without data, and is among LeftAlone. If you need more than that key to resolve it, do so first: a dry run has it too.
+//
+// Others may share a job in a queue without a tenant if it has a unique key, or if a projection has enqueued it. So the
+// erasure waits for it or leaves it alone, by the rule of [EraseDataSubject].
 //
 // Any other owner that the tenant's work has created, and any schedule that it has created in another queue, is among
 // LeftAlone and goes on working.

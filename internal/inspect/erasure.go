@@ -189,7 +189,10 @@ type LinkedJob struct {
 	UniqueKey, OrderKey, LimitKey string
 	Cause                         countersign.Subject
 
+	RecordedAt, DueAt time.Time
+
 	HasEnded   bool
+	IsPruned   bool      // or erased, so it has no payload
 	LeaseUntil time.Time // also of a job that was cancelled while it ran, until its worker gives it back
 }
 
@@ -200,6 +203,9 @@ func (j LinkedJob) ID() string { return occurrence.ID(j.Scope, j.Trigger, j.Idem
 type JobRef struct {
 	ID     string
 	Number uint64
+
+	// UnlessUndoing lets StopJobs skip a flow that is cancelled or being undone, and its descendants in the same call.
+	UnlessUndoing bool
 }
 
 // An EffectRef names an outbox message.

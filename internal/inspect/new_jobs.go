@@ -79,7 +79,7 @@ type NewJob struct {
 	UniqueKey, OrderKey, LimitKey string
 	Cause                         countersign.Subject
 	Label                         datasubject.Label
-	InsertedAt                    time.Time
+	InsertedAt, DueAt             time.Time
 	IsRefused                     bool
 }
 

@@ -113,6 +113,9 @@ type Reader interface {
 	// FindOldSteps returns the result of [FindOldStep] for those of the flows that have one, by their ids.
 	FindOldSteps(ctx context.Context, flows []occurrence.ReadOccurrence, now time.Time) (map[string]OldStep, error)
 
+	// ReadUndos returns the result of [UndosOf] for those of the flows that have a history, by their ids.
+	ReadUndos(ctx context.Context, flows []occurrence.ReadOccurrence) (map[string]Undos, error)
+
 	// RecentTicks returns the times of each schedule's ticks that are among the last jobs of its trigger, in no order.
 	// It looks at limit jobs in each state, so other jobs of the trigger can hide ticks.
 	RecentTicks(ctx context.Context, schedules []ScheduleName, limit int) (map[ScheduleName][]time.Time, error)

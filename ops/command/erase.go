@@ -328,6 +328,15 @@ func (c *call) printSentences(heading string, sentences []string) {
 	}
 }
 
+// printWarnings prints sentences that can have names from the store.
+func (c *call) printWarnings(warnings []string) {
+	var lines []string
+	for _, warning := range warnings {
+		lines = append(lines, clean(warning))
+	}
+	c.printSentences("Warnings", lines)
+}
+
 // A subjectErasure is what erase prints for -data-subject, for -without-subject, or for both.
 type subjectErasure struct {
 	DryRun bool `json:"dry_run,omitzero"`
@@ -437,7 +446,7 @@ func (c *call) printSubjectErasure(o ops.DataSubjectErasure, isPreview bool) err
 	c.printErasureRecords("The erasure has to wait for", o.Remains)
 	c.printErasureRecords("Left alone", o.LeftAlone)
 	c.printSentences("Kept by design", o.Kept)
-	c.printSentences("Warnings", o.Warnings)
+	c.printWarnings(o.Warnings)
 	_, err := fmt.Fprintln(c.out, verdict)
 	return err
 }
@@ -556,10 +565,7 @@ func (c *call) printTenantErasure(tenant countersign.Namespace, o ops.TenantEras
 	c.printErasureRecords("Left alone", o.LeftAlone)
 	c.printSentences("Records without a tenant", o.Unknown)
 	c.printSentences("Kept by design", o.Kept)
-	for at, warning := range o.Warnings {
-		o.Warnings[at] = clean(warning)
-	}
-	c.printSentences("Warnings", o.Warnings)
+	c.printWarnings(o.Warnings)
 	verdict := "complete: the namespace is dropped, and the records that were found are erased. Records without a tenant stay, and can still run or be sent"
 	switch {
 	case isPreview:

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
 )
@@ -71,10 +72,22 @@ func (s *tenantSearch) noteNeighboursOfNewJobs() {
 
 // followToNewJobs takes the rows without a tenant to which a taken record leads. They lead nowhere, so once is enough.
 func (s *tenantSearch) followToNewJobs(context.Context) error {
+	hashes := s.hashes()
+	var askers []string
+	for _, hash := range hashes {
+		askers = append(askers, datasubject.Label{Tenant: hash}.AsAsker().Tenant)
+	}
 	for _, row := range s.allNewJobs {
 		hasTenant := row.Scope == s.tenant.Scope() || namesTenant(row.Scope.Namespace)
-		isHeir := slices.Contains(s.hashes(), row.Label.Tenant)
-		if !hasTenant && (isHeir || s.leadsTo(row.Cause, row.ID, row.UniqueKey, row.OrderKey)) {
+		isHeir := slices.Contains(hashes, row.Label.Tenant)
+		isAsked := slices.Contains(askers, row.Label.Tenant)
+		switch {
+		case hasTenant:
+		case isAsked && !row.IsRefused && takesSharedRow(row, s.Now):
+			s.blocked.add(note{subject: row.Subject(), obstacle: obstacleSharedJob})
+		case isAsked && !row.IsRefused:
+			s.leaveShared(row.Subject(), row.Kind)
+		case isAsked || isHeir || s.leadsTo(row.Cause, row.ID, row.UniqueKey, row.OrderKey):
 			s.newJobs = append(s.newJobs, row)
 		}
 	}

@@ -231,6 +231,10 @@ func (plainReader) FindOldSteps(context.Context, []occurrence.ReadOccurrence, ti
 	return nil, nil
 }
 
+func (plainReader) ReadUndos(context.Context, []occurrence.ReadOccurrence) (map[string]inspect.Undos, error) {
+	return nil, nil
+}
+
 func (plainReader) RecentTicks(context.Context, []inspect.ScheduleName, int) (map[inspect.ScheduleName][]time.Time, error) {
 	return nil, nil
 }

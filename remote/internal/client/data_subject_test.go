@@ -52,7 +52,9 @@ func TestRemoteJobInheritsTheSubjectThatItsUniqueKeyNames(t *testing.T) {
 		}
 		outcome, err := ops.EraseDataSubject(t.Context(), w.db, ops.Decision{Operator: "ann", Reason: "asked"}, "ada", nil)
 		require.NoError(t, err)
-		assert.Len(t, outcome.Remains, 1)
+		require.Len(t, outcome.Remains, 2)
+		assert.Contains(t, outcome.Remains[0].Obstacle, "names this subject")
+		assert.NotContains(t, outcome.Remains[1].Obstacle, "names this subject")
 		assert.Zero(t, outcome.Erased)
 	})
 }

@@ -302,12 +302,14 @@ func uniqueKeyNamesItsSubject(s *jobStore) {
 		require.NoError(s, err)
 	}
 	waiting := s.eraseSubject(byOfficer, "alp/gus")
-	require.Len(s, waiting.Remains, 3)
-	assert.Contains(s, waiting.Remains[0].Obstacle, "RecordOptions.DataSubject")
+	require.Len(s, waiting.Remains, len(keys))
+	for at, job := range waiting.Remains {
+		assert.Equal(s, at < 3, strings.Contains(job.Obstacle, "names this subject"), keys[at])
+	}
 	assert.ElementsMatch(s, keys, s.deliverMails())
 	outcome := s.eraseSubject(byOfficer, "alp/gus")
 	assert.True(s, outcome.IsComplete)
-	assert.Equal(s, ops.DataSubjectRecords{Jobs: 3}, outcome.Erased)
+	assert.Equal(s, ops.DataSubjectRecords{Jobs: len(keys)}, outcome.Erased)
 }
 
 func (s *jobStore) planErasure(id string) ops.ErasurePlan {

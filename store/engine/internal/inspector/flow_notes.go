@@ -106,3 +106,8 @@ func entryKey(list flowstore.List, o occurrence.Occurrence) receipt.Key {
 func (in *inspector) FindOldSteps(ctx context.Context, flows []occurrence.ReadOccurrence, now time.Time) (map[string]inspect.OldStep, error) {
 	return history.FindOldSteps(ctx, in.db, flows, now)
 }
+
+// ReadUndos implements [inspect.Reader].
+func (in *inspector) ReadUndos(ctx context.Context, flows []occurrence.ReadOccurrence) (map[string]inspect.Undos, error) {
+	return history.ReadUndos(ctx, in.db, flows)
+}

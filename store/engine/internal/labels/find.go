@@ -167,7 +167,7 @@ func (found records) readJobs(ctx context.Context, db driver.Reader, rows []sche
 }
 
 // LinkColumns are the columns of a job that [LinkedJobOf] needs.
-const LinkColumns = "queue_key number trigger_id phase at order_key idempotency_id ended_at cause unique_key limit_key"
+const LinkColumns = "queue_key number trigger_id phase at order_key idempotency_id recorded_at due_at ended_at cause unique_key limit_key"
 
 // LinkedJobOf returns what an erasure needs to know of a job. The row must have the [LinkColumns].
 func LinkedJobOf(scope countersign.Scope, r schema.OccurrenceRow) inspect.LinkedJob {
@@ -175,7 +175,7 @@ func LinkedJobOf(scope countersign.Scope, r schema.OccurrenceRow) inspect.Linked
 	job := inspect.LinkedJob{
 		Scope: scope, Number: r.Number, Trigger: r.Trigger, IdempotencyID: r.IdempotencyID,
 		UniqueKey: r.UniqueKey, OrderKey: r.OrderKey, LimitKey: r.LimitKey, Cause: r.Cause,
-		HasEnded: !slices.Contains(unfinished, r.Phase),
+		RecordedAt: r.RecordedAt, DueAt: r.DueAt, HasEnded: !slices.Contains(unfinished, r.Phase), IsPruned: r.Phase > schema.Pruned,
 	}
 	if r.Phase == schema.Leased || r.IsStopping() {
 		job.LeaseUntil = time.UnixMicro(r.At)

@@ -19,7 +19,7 @@ import (
 
 // This file reads, deletes and replays the rows of new_jobs. [inspect.NewJobs] documents the reads.
 
-const newJobNames = "number kind id order_key unique_key limit_key tenant event_store cause inserted_at data_subject"
+const newJobNames = "number kind id order_key unique_key limit_key tenant event_store cause inserted_at due_at data_subject"
 
 var (
 	newJobsAfter       = table.With(schema.NewJobsAfter, table.Show(newJobNames))
@@ -58,7 +58,7 @@ func onlyOfNewJobs(heads []deadletter.Head) []deadletter.Head {
 func newJobOf(key string, r schema.NewJobRow) inspect.NewJob {
 	return inspect.NewJob{
 		Key: key, Scope: r.Scope(), Kind: r.Kind, ID: r.ID, UniqueKey: r.UniqueKey, OrderKey: r.OrderKey, LimitKey: r.LimitKey,
-		Cause: countersign.Subject(r.Cause), Label: r.Label(), InsertedAt: r.InsertedAt,
+		Cause: countersign.Subject(r.Cause), Label: r.Label(), InsertedAt: r.InsertedAt, DueAt: r.DueAt,
 	}
 }
 

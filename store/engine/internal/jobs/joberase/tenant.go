@@ -1,11 +1,13 @@
 package joberase
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/flowstore"
 	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
@@ -23,7 +25,41 @@ import (
 // StopAll cancels the unfinished ones of some jobs, without undoing.
 func StopAll(ctx context.Context, h *txn.Handle, scope countersign.Scope, refs []inspect.JobRef, operator, reason string) error {
 	e := &flowErasure{handle: h, req: occurrence.EraseOccurrence{Scope: scope, Operator: operator, Reason: reason}}
+	e.unlessUndoing, e.isUndoing = map[string]bool{}, map[string]bool{}
+	for _, ref := range refs {
+		if ref.UnlessUndoing {
+			e.unlessUndoing[ref.ID] = true
+		}
+	}
 	return e.inBatches(ctx, refs, e.stop)
+}
+
+// withoutUndoing leaves out those of some locked jobs that [inspect.JobRef].UnlessUndoing spares. A cancellation needs
+// the same lock, so one that was accepted after the caller's search is still carried out.
+func (e *flowErasure) withoutUndoing(ctx context.Context, tx driver.Tx, jobs []jobqueue.StoredJob) ([]jobqueue.StoredJob, error) {
+	if len(e.unlessUndoing) == 0 {
+		return jobs, nil
+	}
+	heads := table.Find(jobqueue.ReceiptByKey)
+	for _, job := range jobs {
+		if id := job.Row.ToItem(e.req.Scope).ID; e.unlessUndoing[id] {
+			heads.Add(receipt.Receipt{Key: jobstep.Key(e.req.Scope, id, jobstep.FlowHead, flowstore.HeadName)})
+		}
+	}
+	if err := tx.Read(ctx, &heads.Read); err != nil {
+		return nil, err
+	}
+	for head := range heads.Each {
+		e.isUndoing[head.Key.Occurrence] = inspect.UndosOf([]receipt.Receipt{head}).IsUndoing
+	}
+	slices.SortFunc(jobs, func(a, b jobqueue.StoredJob) int { return cmp.Compare(a.Row.Number, b.Row.Number) }) // parents first
+	return slices.DeleteFunc(jobs, func(job jobqueue.StoredJob) bool {
+		id := job.Row.ToItem(e.req.Scope).ID
+		if parent, _, isChild := jobstep.ParseChildID(job.Row.IdempotencyID); isChild && e.unlessUndoing[id] && e.isUndoing[parent] {
+			e.isUndoing[id] = true
+		}
+		return e.isUndoing[id]
+	}), nil
 }
 
 // DeleteAll deletes those of some jobs that can't run any more.
