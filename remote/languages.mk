@@ -15,13 +15,19 @@ python-tools:
 generate-python: python-tools
 	@$(IN_VENV) remote/python/generate.sh remote/python/src
 
-.PHONY: test-python
-test-python: python-tools
+.PHONY: lint-languages
+lint-languages: lint-python lint-typescript ## check the format, the types and the generated code of Python and TypeScript, and run their linters
+
+.PHONY: lint-python
+lint-python: python-tools
 	@$(RUFF) check -q --no-cache --config remote/python/pyproject.toml
 	@$(RUFF) format -q --diff --no-cache --config remote/python/pyproject.toml
 	@cd remote/python && '$(VENV)/bin/mypy' --no-error-summary --cache-dir '$(CURDIR)/.cache/mypy' src tests ../examples/python
 	@folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; $(IN_VENV) remote/python/generate.sh $$folder && \
 		diff -rq -x __pycache__ $$folder/countersign/v1 remote/python/src/countersign/v1 || { echo "run make generate"; exit 1; }
+
+.PHONY: test-python
+test-python: python-tools
 	@GOBIN='$(CURDIR)/.cache/server' $(GO) -C remote install ./cmd/countersign-server
 	@$(SERVERS) -tmpfs -- env $(IN_VENV) COUNTERSIGN_TEST_SERVER='$(CURDIR)/.cache/server/countersign-server' \
 		pytest -q -p no:cacheprovider remote/python
@@ -44,11 +50,14 @@ $(TYPESCRIPT)/dist/index.js: $(TYPESCRIPT)/node_modules/.package-lock.json $(TYP
 generate-typescript: typescript-modules
 	@cd $(TYPESCRIPT) && npm run --silent generate
 
-.PHONY: test-typescript
-test-typescript: typescript-build
+.PHONY: lint-typescript
+lint-typescript: typescript-build
 	@cd $(TYPESCRIPT) && npm run --silent generate -- --output build/fresh && \
 		{ diff -r build/fresh/src/gen src/gen >/dev/null || { echo "run make generate"; exit 1; }; }
 	@$(TYPESCRIPT)/node_modules/.bin/eslint --config $(TYPESCRIPT)/eslint.config.mjs --max-warnings 0 --no-warn-ignored $(SCRIPTS)
+
+.PHONY: test-typescript
+test-typescript: typescript-build
 	@GOBIN='$(CURDIR)/.cache/server' $(GO) -C remote install ./cmd/countersign-server
 	@COUNTERSIGN_TEST_SERVER='$(CURDIR)/.cache/server/countersign-server' $(SERVERS) -tmpfs -- npm --prefix $(TYPESCRIPT) test --silent
 

@@ -77,7 +77,7 @@ jobs:
         with:
           go-version: "1.26"
       - run: go run ./examples/quickstart
-      - run: go test -short -count 1 -timeout 30m ./store/sqlite/... ./once ./app ./cmd/countersign ./ops/command
+      - run: go test -short -count 1 -timeout 30m ./store/sqlite/... ./once ./internal/testing/suites/databases ./app ./cmd/countersign ./ops/command
 
   # govulncheck reads its database from the internet, so it is not a part of .ci/run.
   vulnerabilities:

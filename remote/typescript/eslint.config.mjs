@@ -1,4 +1,4 @@
-// `make test-typescript` runs ESLint from the repository's root, so that this also covers the files outside of the package.
+// `make lint-typescript` runs ESLint from the repository's root, so that this also covers the files outside of the package.
 import js from "@eslint/js";
 import { defineConfig } from "eslint/config";
 import globals from "globals";

@@ -54,6 +54,14 @@ func TestStabilityPageListsTheTestedVersions(t *testing.T) {
 	assert.Equal(t, tested, listed, "correct the tested versions in %s", stabilityPage)
 }
 
+// make thorough is the only command with all stages, so a stage that it lacks may never run.
+func TestThoroughRunsEveryStage(t *testing.T) {
+	t.Chdir(root)
+	stages := findWords(t, "internal/testing/tests.mk", `^STAGES := (.+)\\$`)
+	stages = append(stages, findWords(t, "internal/testing/tests.mk", `^STAGES := .+\n(.+)`)...)
+	assert.Subset(t, findWords(t, ".ci/thorough", `^(?:lane|stage) (.+)`), stages)
+}
+
 func TestWeeklyWorkflowRunsTargetsThatExist(t *testing.T) {
 	t.Chdir(root)
 	weekly := findWords(t, ".github/workflows/weekly.yml", `target: \[(.+)\]`)
