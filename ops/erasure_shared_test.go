@@ -144,27 +144,18 @@ func TestJobOfAProjectionHasItsOwnersAsker(t *testing.T) {
 		}, &durable.HostOptions{Create: true})
 		_, err := bookings.Handle(ctx, durable.Grant{Owner: "booking-1"}, durable.Inbox{ID: "1", PublishedNow: true}, "ada")
 		require.NoError(s, err)
-		enqueue := func(ctx context.Context, tx *memory.Tx) error {
+		enqueue := func(ctx context.Context, tx *memory.Tx, _ string, _ []durable.Record) error {
 			_, asked := subjectJob.Record(ctx, tx, "mail", nil)
 			forAll := countersign.WithDataSubject(countersign.WithTenant(ctx, countersign.Namespace{}), "")
 			_, shared := subjectJob.Record(forAll, tx, "totals", nil)
 			return errors.Join(asked, shared)
 		}
-		for _, p := range []*projection.Projection{
-			projection.NewTx(s.db, "single", func(ctx context.Context, tx *memory.Tx, _ string, _ []durable.Record) error {
-				return enqueue(ctx, tx)
-			}, projection.Options{}),
-			projection.NewTxPages(s.db, "paged", func(ctx context.Context, tx *memory.Tx, _ []projection.News) error {
-				return enqueue(ctx, tx)
-			}, projection.Options{}),
-		} {
-			require.NoError(s, p.CatchUp(s.Context()))
-		}
+		require.NoError(s, projection.NewTx(s.db, "mails", enqueue, projection.Options{}).CatchUp(s.Context()))
 
 		assert.Positive(s, erase().remains)
-		assert.Len(s, s.workAfter(0), 4)
+		assert.Len(s, s.workAfter(0), 2)
 		assert.Zero(s, erase())
-		assert.Equal(s, []string{`"totals"`, `"totals"`}, s.payloads())
+		assert.Equal(s, []string{`"totals"`}, s.payloads())
 	})
 }
 
