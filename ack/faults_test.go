@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/sqlite"
@@ -614,7 +614,7 @@ func (s *busyTx) InTx(ctx context.Context, body func(ctx context.Context, tx *me
 
 func TestLongTransactionOnSQLite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "a.db"), nil)
+		db, err := sqlite.Open(t.Context(), sqlitetemplate.NewFile(t), nil)
 		require.NoError(t, err)
 		defer db.Close()
 		m := message("a", "")

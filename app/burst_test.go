@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -48,7 +48,7 @@ func onOneWriter(t *testing.T, bookingCost time.Duration, test func(t *testing.T
 	for name, open := range map[string]func(t *testing.T) (*store.Database, error){
 		"memory": func(*testing.T) (*store.Database, error) { return store.Any(memory.New(), nil) },
 		"sqlite": func(t *testing.T) (*store.Database, error) {
-			return store.Any(sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "shop.db"), nil))
+			return store.Any(sqlite.Open(t.Context(), sqlitetemplate.NewFile(t), nil))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
@@ -277,7 +277,7 @@ func TestFlowThatNeedsAPersonFailsTheTest(t *testing.T) {
 }
 
 func TestTxThatUsesTheOuterHandleOfSQLiteFailsTheTestAtOnce(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "test.db")
+	path := sqlitetemplate.NewFile(t)
 	attempts := 0
 	failed := failures(t, func(t testing.TB) {
 		test := countersigntest.New(t, func(ctx context.Context, o countersigntest.Options) (*sqlite.Store, error) {

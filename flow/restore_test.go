@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
@@ -46,7 +47,7 @@ func withBackup(t *testing.T) (db *sqlite.Store, backUp func() (restore func() *
 		t.Cleanup(func() { _ = db.Close() })
 		return db
 	}
-	db = open(filepath.Join(t.TempDir(), "shop.db"))
+	db = open(sqlitetemplate.NewFile(t))
 	return db, func() func() *sqlite.Store {
 		backup := filepath.Join(t.TempDir(), "backup.db")
 		_, err := db.DB().ExecContext(t.Context(), "VACUUM INTO ?", backup)

@@ -9,7 +9,6 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"path/filepath"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -19,6 +18,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/idempotency"
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/internal/testing/routers"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
@@ -259,7 +259,7 @@ func TestBody(t *testing.T) {
 
 // openShop returns a store with a table for orders, and a function that counts them.
 func openShop(t *testing.T) (*sqlite.Store, func() int) {
-	db, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "shop.db"), nil)
+	db, err := sqlite.Open(t.Context(), sqlitetemplate.NewFile(t), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { db.Close() })
 	_, err = db.DB().ExecContext(t.Context(), "CREATE TABLE orders (id INTEGER PRIMARY KEY)")

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
@@ -106,7 +106,7 @@ func TestLongTransactionsUseUpNoAttempts(t *testing.T) {
 	for name, open := range map[string]func(t *testing.T) store.Backend{
 		"memory": func(*testing.T) store.Backend { return memory.New() },
 		"sqlite": func(t *testing.T) store.Backend {
-			db, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "jobs.db"), nil)
+			db, err := sqlite.Open(t.Context(), sqlitetemplate.NewFile(t), nil)
 			require.NoError(t, err)
 			t.Cleanup(func() { assert.NoError(t, db.Close()) })
 			return db

@@ -2,11 +2,11 @@ package occurrence_test
 
 import (
 	"context"
-	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
@@ -17,7 +17,7 @@ import (
 
 func TestWaitingForOwnTransactionCountsAsAnAttempt(t *testing.T) {
 	open := func(t *testing.T) *sqlite.Store {
-		db, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "db"), &sqlite.Options{BusyTimeout: 100 * time.Millisecond})
+		db, err := sqlite.Open(t.Context(), sqlitetemplate.NewFile(t), &sqlite.Options{BusyTimeout: 100 * time.Millisecond})
 		require.NoError(t, err)
 		t.Cleanup(func() { assert.NoError(t, db.Close()) })
 		return db

@@ -2,11 +2,11 @@ package occurrence_test
 
 import (
 	"context"
-	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -17,7 +17,7 @@ const insertNewJob = `INSERT INTO countersign_new_jobs (kind, payload) VALUES ('
 
 func openWithNewJob(t *testing.T) *sqlite.Store {
 	t.Helper()
-	db, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "jobs.db"), nil)
+	db, err := sqlite.Open(t.Context(), sqlitetemplate.NewFile(t), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
 	_, err = db.DB().ExecContext(t.Context(), insertNewJob, 1)

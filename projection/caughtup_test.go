@@ -3,7 +3,6 @@ package projection_test
 import (
 	"context"
 	"errors"
-	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/sqlite"
@@ -155,7 +155,7 @@ func TestWaitCaughtUpEndsOnAClosedStore(t *testing.T) {
 
 // A read-only process can't number the owners that have moved, and under traffic there always are some.
 func TestWaitCaughtUpNeedsNoWrites(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "test.db")
+	path := sqlitetemplate.NewFile(t)
 	db, err := sqlite.Open(t.Context(), path, nil)
 	require.NoError(t, err)
 	defer db.Close()

@@ -2,9 +2,9 @@ package databases_test
 
 import (
 	"context"
-	"path/filepath"
 	"testing"
 
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/internal/testing/acceptance"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
@@ -33,7 +33,7 @@ func TestFreshAndBusyProcessesAgree(t *testing.T) {
 		})
 	})
 	t.Run("sqlite", func(t *testing.T) {
-		path := filepath.Join(t.TempDir(), "shop.db")
+		path := sqlitetemplate.NewFile(t)
 		acceptance.CompareFreshAndBusy(t, func(t *testing.T) acceptance.Process[*sqlite.Tx] {
 			db, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: patience})
 			require.NoError(t, err)

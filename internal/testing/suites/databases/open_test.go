@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"net/url"
 	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/mongo"
@@ -28,7 +28,7 @@ const patience = 5 * time.Minute
 
 func onSQLite(t *testing.T) *sqlite.Store {
 	t.Helper()
-	db, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "shop.db"), &sqlite.Options{BusyTimeout: patience})
+	db, err := sqlite.Open(t.Context(), sqlitetemplate.NewFile(t), &sqlite.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
 	_, err = db.DB().ExecContext(t.Context(), "CREATE TABLE rows (v TEXT PRIMARY KEY)")

@@ -1,12 +1,12 @@
 package differential
 
 import (
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/sqlitetemplate"
 	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
@@ -28,7 +28,7 @@ func TestPersonalDataIsErased(t *testing.T) {
 		db := memory.OpenWith(medium, &memory.Options{Keys: keys})
 		return db, db.Store
 	})
-	file := filepath.Join(t.TempDir(), "shop.db")
+	file := sqlitetemplate.NewFile(t)
 	onEachStore(t, "sqlite", func(keys countersign.KeyStore) (store.Backend, engine.Store) {
 		db, err := sqlite.Open(t.Context(), file, &sqlite.Options{Keys: keys})
 		require.NoError(t, err)
