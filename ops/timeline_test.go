@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
@@ -195,7 +196,11 @@ func factsOf(t *testing.T, s ops.Story) map[string]int {
 // The test generates a history for each seed, and checks the search for its order and the story of each record.
 // It then generates a cancelled flow with children, and checks their rows and bars.
 func TestTimelineHasEachFactOnceAndAfterItsCause(t *testing.T) {
-	for seed := range 60 {
+	seeds := 18
+	if tier.IsThorough() {
+		seeds = 60
+	}
+	for seed := range seeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			o := &randomOrder{Database: countersigntest.Memory(t), random: rand.New(rand.NewPCG(uint64(seed), 0)), maxPause: seed % 3}
 			o.db = o.Open()

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"os"
 	"regexp"
@@ -250,7 +251,7 @@ func (w *walk) check(words []string, meant effect) {
 		assert.False(w, got.hasChanged(), "%q has failed after a change: %s", words, got.output)
 		return
 	}
-	others := slices.DeleteFunc(got.changedRows, func(row string) bool { return slices.Contains(meant.changedRows, row) })
+	others := slices.DeleteFunc(slices.Clone(got.changedRows), func(row string) bool { return slices.Contains(meant.changedRows, row) })
 	assert.True(w, len(others) == 0 && got.writtenRows <= meant.writtenRows, "%q changes more than was meant: %s", words, got.output)
 }
 
@@ -260,6 +261,7 @@ type walk struct {
 	options   memory.Options
 	exports   map[string]string         // by the name of the database, as it is before each run
 	databases map[string]*memory.Medium // those that no run has changed
+	effects   map[string]effect         // of the lines that have run, by their quoted words
 }
 
 // An effect is what a run has done.
@@ -280,6 +282,7 @@ func (c fixedClock) Now() time.Time { return time.Time(c) }
 func newWalk(t *testing.T) *walk {
 	shop := newTroubledShop(t)
 	w := &walk{T: t, options: memory.Options{Clock: fixedClock(shop.Now()), Keys: nokeys.Store{}}, databases: map[string]*memory.Medium{}}
+	w.effects = map[string]effect{}
 	w.exports = map[string]string{"shop.db": w.export(shop.DB), "keys.db": w.export(memory.New())}
 	t.Chdir(t.TempDir())
 	t.Setenv(databaseVariable, "shop.db")
@@ -339,8 +342,13 @@ func (w *walk) medium(name string) *memory.Medium {
 	return w.databases[name]
 }
 
+// run returns what a line does. Each run begins with the same records, so a line runs only once.
 func (w *walk) run(words []string) effect {
-	var e effect
+	key := fmt.Sprintf("%q", words)
+	e, hasRun := w.effects[key]
+	if hasRun {
+		return e
+	}
 	opened := map[string]bool{}
 	program := patientProgram
 	program.Open = func(_ context.Context, req command.Request) (command.Backend, error) {
@@ -358,6 +366,7 @@ func (w *walk) run(words []string) effect {
 	for name := range opened {
 		w.noteChanges(name, &e)
 	}
+	w.effects[key] = e
 	return e
 }
 

@@ -21,6 +21,7 @@ import (
 )
 
 func TestCrashRepeatsNoToolAndAtMostOneCall(t *testing.T) {
+	skipUnlessThorough(t)
 	countersigntest.CrashFlows(t, func(t testing.TB) any {
 		w := newWorld(t)
 		calls := []Call{{Tool: "read-log"}, {Tool: "roll-back"}, {Tool: "drop-table"}}

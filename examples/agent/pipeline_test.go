@@ -35,6 +35,7 @@ func (w *world) finishPipeline(id string, budget int) (Batch, error) {
 }
 
 func TestCrashRepeatsAtMostOneSummary(t *testing.T) {
+	skipUnlessThorough(t)
 	countersigntest.CrashFlows(t, func(t testing.TB) any {
 		w := newWorld(t)
 		w.addDocuments("One. More.", "", "Three. More.")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -22,6 +23,14 @@ var (
 	allTools     = []string{"read-log", "read-metrics", "roll-back", "save-report"}
 	eachTurnOnce = map[int]int{1: 1, 2: 1, 3: 1, 4: 1}
 )
+
+// skipUnlessThorough skips a test that takes many seconds.
+func skipUnlessThorough(t *testing.T) {
+	t.Helper()
+	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "1" {
+		t.Skip("rare: make thorough runs it")
+	}
+}
 
 // A world has a service, its database and a provider.
 type world struct {

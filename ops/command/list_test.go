@@ -29,7 +29,7 @@ func (s *server) addCancelled(thousands int) {
 }
 
 func TestListOfARareErrorStopsAndSaysHowToGoOn(t *testing.T) {
-	tier.Slow(t)
+	tier.Thorough(t)
 	s := newServer(t)
 	s.failWith(occurrence.Never(errors.New("rare")), "first", "second")
 	s.run(0, "cancel -all -reason r")

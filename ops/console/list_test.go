@@ -148,7 +148,7 @@ func TestGroupOfErrorsIsRetriedWithoutTheOthers(t *testing.T) {
 }
 
 func TestListSaysWhenGroupingHasStopped(t *testing.T) {
-	tier.Slow(t)
+	tier.Thorough(t)
 	s := newJobShop(t)
 	s.run(s.invoice, "550", idsFrom("order-", 5_010)...)
 	list := s.ann.get(jobList)
