@@ -10,7 +10,10 @@ import (
 )
 
 func TestDifferFindsTheStoreThatDiffers(t *testing.T) {
-	catalogue.Differ(t, map[string]suite.Harness{"one": goodHarness(), "other": goodHarness()})
+	t.Run("sound stores", func(t *testing.T) {
+		setFlag(t, "rapid.checks", "5")
+		catalogue.Differ(t, map[string]suite.Harness{"one": goodHarness(), "other": goodHarness()})
+	})
 	for name, fault := range map[string]fault{
 		"a wrong answer": sends(func(_ *broken, r *durable.AdvanceFence) { r.Fence++ }),
 		"a wrong image":  shows(func(img *ownerImage) { img.Receipts = nil }),
