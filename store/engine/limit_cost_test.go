@@ -184,7 +184,11 @@ func (d slowReader) Read(ctx context.Context, reads ...*driver.Read) error {
 // 34 tenants share two full keys. A claim that has just searched them all reads the keys first.
 func TestFullKeysSpareTheSearchOfEachTenant(t *testing.T) {
 	const wait = time.Minute
-	blocked := func(t *testing.T) (s *jobShop, running []occurrence.Claimed, rowsOfASearch int) {
+	type searchCost struct {
+		rows int
+		took time.Duration
+	}
+	blocked := func(t *testing.T) (s *jobShop, running []occurrence.Claimed, search searchCost) {
 		s = newJobShop(t)
 		for n := range 34 {
 			s.record(tenant(n), keyedJobs(2, 3))
@@ -194,17 +198,18 @@ func TestFullKeysSpareTheSearchOfEachTenant(t *testing.T) {
 		require.Len(t, running, 2)
 		require.Empty(t, s.claimUnder(onePerKey, 32, 0)) // it also does what is due on an idle store
 		s.meter.claimCost = claimCost{}
+		began := time.Now()
 		require.Empty(t, s.claimUnder(onePerKey, 32, 0))
-		return s, running, s.meter.rows
+		return s, running, searchCost{s.meter.rows, time.Since(began)}
 	}
 	synctest.Test(t, func(t *testing.T) {
-		s, running, rowsOfASearch := blocked(t)
+		s, running, search := blocked(t)
 		s.meter.claimCost = claimCost{}
 		claimed := make(chan []occurrence.Claimed)
 		go func() { claimed <- s.claimUnder(onePerKey, 32, wait) }()
-		time.Sleep(10 * time.Millisecond)
+		time.Sleep(2 * search.took) // another search would have ended, and the blockade still holds
 		synctest.Wait()
-		assert.Less(t, s.meter.rows, rowsOfASearch/4)
+		assert.Less(t, s.meter.rows, search.rows/4)
 		s.complete(running[:1])
 		assert.Len(t, <-claimed, 1)
 	})
