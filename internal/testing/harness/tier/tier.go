@@ -1,5 +1,5 @@
 // Package tier lets a test say which of the three commands runs it: make test, .ci/run or make thorough. A test that says nothing
-// is in make test.
+// is in make test if its package is, and else in .ci/run.
 package tier
 
 import (
