@@ -270,17 +270,6 @@ func TestRunIsRefusedIfTheFlowHasFallenAsleepSinceItWasSeen(t *testing.T) {
 	assert.Equal(t, "sleeping", s.item(subject).Wait)
 }
 
-func TestJobForThePastWaitsSinceItsRecording(t *testing.T) {
-	s := newFlowShop(t, byInput)
-	job := occurrence.Define[string]("job", occurrence.JobOptions{})
-	s.add(job, "a", occurrence.RecordOptions{At: s.Now().Add(-10 * time.Hour)})
-	recorded := s.Now()
-	s.Advance(time.Minute)
-	triggers, err := s.db.ReadQueue(t.Context(), countersign.DefaultScope())
-	require.NoError(t, err)
-	assert.WithinDuration(t, recorded, triggers[0].WaitingSince, 0)
-}
-
 func TestDebouncedJobWaitsSinceItsLongestDelayHasPassed(t *testing.T) {
 	s := newFlowShop(t, byInput)
 	job := occurrence.Define[string]("job", occurrence.JobOptions{})

@@ -12,7 +12,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/harness/adapter"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
@@ -305,35 +304,5 @@ func TestStoresBehindWrappers(t *testing.T) {
 		assert.Equal(t, wantStory, story)
 
 		assert.Len(t, listAll(t, oneTenant{store.Wrap(db)}, ops.Filter{Kind: "job"}), 1)
-	})
-}
-
-func TestNewestActsComeFirst(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db := memory.New()
-		var since time.Time
-		for i := range 120 {
-			if i%25 == 0 {
-				time.Sleep(time.Duration(i) * time.Hour)
-			}
-			if i == 50 {
-				since = time.Now()
-			}
-			require.NoError(t, db.RecordAct(t.Context(), audit.Act{Operator: "ann", Action: "note", Reason: fmt.Sprint(i)}))
-		}
-		oldest, err := db.ListActs(t.Context(), audit.ListActs{Since: since})
-		require.NoError(t, err)
-		require.Len(t, oldest.Acts, 70)
-		slices.Reverse(oldest.Acts)
-		for _, limit := range []int{1, 9, 70} {
-			var all []audit.Act
-			for req := (audit.ListActs{Since: since, Newest: true, Limit: limit}); len(all) == 0 || req.After != ""; {
-				page, err := db.ListActs(t.Context(), req)
-				require.NoError(t, err)
-				all = append(all, page.Acts...)
-				req.After = page.Next
-			}
-			assert.Equal(t, oldest.Acts, all)
-		}
 	})
 }

@@ -195,4 +195,7 @@ func TestOutboxMessagesOfAKeyAreErased(t *testing.T) {
 	item, err := ops.Do(t.Context(), db, d)
 	require.NoError(t, err)
 	assert.Equal(t, "erased", item.State)
+	effects, err := db.ListEffects(t.Context(), relay.ListEffects{Owner: relay.OwnerOfKey("42")})
+	require.NoError(t, err)
+	assert.Empty(t, effects)
 }

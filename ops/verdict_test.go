@@ -14,7 +14,6 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
-	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -139,16 +138,6 @@ func TestUnrelatedMatchesKeepTheirOwnVerdictsAndPrefixesGetNone(t *testing.T) {
 	require.Len(t, many.Stories, 1)
 	assert.Subset(t, subjects(many.Stories[0].Items), subjects(many.Matches))
 	assert.False(t, many.Stories[0].IsCut)
-}
-
-func TestOutboxMessagesWithTheIDAsKeyBelongToTheStory(t *testing.T) {
-	s := newFlowShop(t, byInput)
-	s.start("completes")
-	s.Advance(time.Hour)
-	require.NoError(t, s.db.InTx(t.Context(), func(ctx context.Context, tx *memory.Tx) error {
-		return relay.Send(ctx, tx, relay.Message{Kind: "shipped", Key: "completes"})
-	}))
-	assert.Contains(t, onlyVerdict(t, s.db, "completes").Text, "The outbox message shipped with the key completes waits in the outbox for a relay.")
 }
 
 func statesOf(steps []ops.FlowStep) (all []string) {

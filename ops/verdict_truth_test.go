@@ -63,16 +63,22 @@ func TestRejectedOutboxMessageDecidesByItsKeyOrItsID(t *testing.T) {
 			s.start("completes")
 			s.Advance(time.Hour)
 			require.NoError(t, relay.Send(t.Context(), s.db, m))
-			assert.Equal(t, "waiting", onlyVerdict(t, s.db, "completes").State)
+			waiting := onlyVerdict(t, s.db, "completes")
+			assert.Equal(t, "waiting", waiting.State)
+			if name == "key" {
+				assert.Contains(t, waiting.Text, "The outbox message paid with the key completes waits in the outbox for a relay.")
+			}
 
 			claimed, err := s.db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r"})
 			require.NoError(t, err)
-			rejected := relay.Result{EffectID: claimed[0].Publications[0].Effect.ID, Outcome: durable.Rejected}
+			rejected := relay.Result{EffectID: claimed[0].Publications[0].Effect.ID, Outcome: durable.Rejected, Reason: "no postcode"}
 			_, err = s.db.SettleEffects(t.Context(), relay.SettleEffects{Lease: claimed[0].Lease, Results: []relay.Result{rejected}})
 			require.NoError(t, err)
 			v := onlyVerdict(t, s.db, "completes")
 			assert.Equal(t, "failed", v.State)
 			assert.Contains(t, v.Text, "was rejected or skipped")
+			message := countersign.NewSubject(countersign.EffectSubject, claimed[0].Owner, rejected.EffectID)
+			assert.Contains(t, fmt.Sprint(show(t, s.db, message)), "no postcode")
 		})
 	}
 }
