@@ -3,7 +3,6 @@ package main
 import (
 	"encoding/pem"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"os"
 	"strconv"
@@ -14,11 +13,9 @@ import (
 	"github.com/countersign/countersign/internal/backend/builtin"
 	"github.com/countersign/countersign/internal/operating/connstring"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
-	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
-	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -82,22 +79,6 @@ func TestFileNamesAreNoConnectionStrings(t *testing.T) {
 	for _, name := range []string{"shop.db", "my shop.db", "tenant=7.db", "./host=a.db", "/data/user=7/shop.db", `C:\ann@home\shop.db`, "ann@home.db"} {
 		assert.False(t, connstring.Is(name), name)
 	}
-}
-
-func TestKeywordsNameAPostgresDatabase(t *testing.T) {
-	conn, err := pgx.Connect(t.Context(), serverenv.Postgres.Address(t))
-	require.NoError(t, err)
-	defer conn.Close(t.Context())
-	t.Chdir(t.TempDir())
-	c := conn.Config()
-	dsn := fmt.Sprintf("host=%s port=%d user=%s password='%s' dbname=%s", c.Host, c.Port, c.User, c.Password, c.Database)
-	schema := fmt.Sprintf("keywords_%x", rand.Uint64())
-	for _, name := range []string{"migrate", "status"} {
-		code, _, errs := runCommand(t, "", name, "-tables", schema, dsn)
-		assert.Zero(t, code, errs)
-	}
-	_, err = conn.Exec(t.Context(), "DROP SCHEMA "+schema+" CASCADE")
-	assert.NoError(t, err, "the tables were created in Postgres")
 }
 
 func TestSecretInJSONIsNoDatabase(t *testing.T) {

@@ -2,17 +2,11 @@ package main
 
 import (
 	"encoding/json"
-	"net/http"
-	"net/http/httptest"
-	"regexp"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
-	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -93,41 +87,4 @@ func TestEraseDataSubjectWithATokenTakesOnlyWhatWasSeen(t *testing.T) {
 
 	s.run(0, "erase -reason asked -data-subject ada -seen "+preview.Seen)
 	assert.Empty(s, s.markedTables())
-}
-
-func TestConsoleErasesADataSubjectAsItsPreviewSays(t *testing.T) {
-	s := newShell(t)
-	pages, err := console.New(s.db, console.Options{Timeout: time.Minute, Authenticate: func(*http.Request) (console.Operator, error) {
-		return console.Operator{Name: "eve", MayErase: true}, nil
-	}})
-	require.NoError(s, err)
-	// send submits the form of an earlier page, or asks for the preview if there is none.
-	send := func(earlier string, status int) string {
-		const link = "/?page=erase-subject&name=ada"
-		request := httptest.NewRequestWithContext(s.Context(), http.MethodGet, link, nil)
-		if earlier != "" {
-			seen := regexp.MustCompile(`name="seen" value="(\w+)"`).FindStringSubmatch(earlier)
-			require.NotNil(s, seen, earlier)
-			request = httptest.NewRequestWithContext(s.Context(), http.MethodPost, link, strings.NewReader("reason=asked&for_good=yes&seen="+seen[1]))
-			request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-			request.Header.Set("Sec-Fetch-Site", "same-origin")
-		}
-		answer := httptest.NewRecorder()
-		pages.ServeHTTP(answer, request)
-		require.Equal(s, status, answer.Code, answer.Body.String())
-		return answer.Body.String()
-	}
-	ctx := countersign.WithDataSubject(s.Context(), "ada")
-	first := s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "1"})
-	preview := send("", http.StatusOK)
-	require.NoError(s, relay.Send(ctx, s.db, relay.Message{Kind: "mail", Payload: markedJSON}))
-
-	preview = send(preview, http.StatusConflict)
-	assert.Contains(s, preview, "Nothing was erased")
-	assert.Equal(s, ops.DataSubjectRecords{Jobs: 1, UnfinishedJobs: 1, OutboxMessages: 1, UnsentMessages: 1}, s.previewSubject("ada").Erased)
-
-	s.fail(s.claim(first.Scope, "hook"))
-	assert.Contains(s, send(preview, http.StatusOK), ">Complete<", "a failed attempt changes no token")
-	assert.Empty(s, s.markedTables())
-	assert.Contains(s, s.run(0, "acts"), "1 job, 1 outbox message")
 }

@@ -115,7 +115,8 @@ func TestReadingLeavesNoIDAndNoSetting(t *testing.T) {
 			dsn := withHosts(server, server.Host, strconv.Itoa(int(server.Port))) + "target_session_attrs=read-write"
 			schema, pool := newSchema(t)
 			succeed(t, "migrate", "-tables", schema, dsn)
-			for _, name := range []string{"status", "verify", "export"} {
+			// The string names no mode of pgx. Behind a pooler, the second status would meet the statements of the first.
+			for _, name := range []string{"status", "status", "verify", "export"} {
 				succeed(t, name, "-tables", schema, dsn)
 			}
 			var hasID bool

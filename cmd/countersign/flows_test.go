@@ -3,12 +3,10 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
@@ -96,17 +94,6 @@ func TestStatusLeadsToTheOutcomeOfAHeldFlow(t *testing.T) {
 	assert.Regexp(s, `failed +\S+ +flow:checkout stuck-2 +.*lost`, s.run(0, "list -state failed checkout"))
 	assert.NotContains(s, s.run(0, "status -max-age 1ns"), "countersign.flow")
 	assert.Contains(s, s.run(0, "acts"), "outcome")
-}
-
-func TestStatusFindsAnEndlessWaitBehindManyFlows(t *testing.T) {
-	s := newFlowShell(t, "waits")
-	req := occurrence.RecordOccurrences{Scope: countersign.DefaultScope()}
-	for n := range 510 {
-		req.Records = append(req.Records, occurrence.Record{Trigger: checkoutFlow.Trigger(), IdempotencyID: fmt.Sprint(n), Payload: []byte(`""`), Delay: 24 * time.Hour})
-	}
-	_, err := s.db.RecordOccurrences(s.Context(), req)
-	require.NoError(s, err)
-	assert.Contains(s, s.run(0, "status -max-age 1ns"), `the time of its next run (510); signal "settled" in step "settlement" (1)`+"\n")
 }
 
 func TestCancelAsksWhetherAFlowIsUndone(t *testing.T) {

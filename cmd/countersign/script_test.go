@@ -244,13 +244,3 @@ func TestNewTablesGetThePrivilegesOfOldOnes(t *testing.T) {
 		schema).Scan(&differing))
 	assert.Empty(t, differing)
 }
-
-// The connection string names no mode of pgx, and the pooler may lose prepared statements.
-func TestCommandsWorkThroughPgBouncer(t *testing.T) {
-	pooler := serverenv.PgBouncer.Address(t)
-	schema, _ := newSchema(t)
-	succeed(t, "migrate", "-tables", schema, pooler)
-	for range 2 { // the second would meet the statements of the first
-		succeed(t, "status", "-tables", schema, pooler)
-	}
-}

@@ -47,6 +47,7 @@ func TestSlipsChangeNothing(t *testing.T) {
 		"erase -data-subject ann -reason staging.db":      "a database follows",
 		"cancel -reason r " + job + " \u2013dry-run":      "looks like the flag -dry-run",
 		"cancel -reason r " + job + " dry-run":            "is neither a record name",
+		"cancel -reason r " + job + " job/":               "has no id",
 		"cancel -reason r " + job + " owner/order-1":      "is not possible for owner/order-1",
 		"cancel " + job + " -reason test orders " + other: "is neither a record name",
 	} {
@@ -158,14 +159,6 @@ func TestFlagInAnotherSpellingIsNoReason(t *testing.T) {
 		assert.Equal(t, exitError, code, word)
 		assert.Contains(t, errs, "-reason has no value", word)
 	}
-}
-
-func TestJobWithoutAnIDChangesNoOther(t *testing.T) {
-	s := newShell(t)
-	job := "job/" + s.quarantine(tenant("eu"), "invoice", "1")
-	before := s.stdout("export")
-	assert.Contains(t, s.runWords(exitError, "cancel -reason r "+job+" job/"), "has no id")
-	assert.Equal(t, before, s.stdout("export"))
 }
 
 func TestReasonCanBeAJobKindBesideAName(t *testing.T) {

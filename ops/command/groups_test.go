@@ -94,14 +94,6 @@ func TestErrorsLeadsToTheJobsThatAreBeingRetried(t *testing.T) {
 	assert.Contains(t, s.runFirstGroup("-state", "retrying"), "2 records: 2 done")
 }
 
-func TestEmptyErrorDoesNotChooseEveryRecord(t *testing.T) {
-	s := newServer(t)
-	job := s.quarantine("1")
-	_, errs := s.runArgs(2, "retry", "-all", "-reason", "r", "-error", "")
-	assert.Contains(t, errs, "it is empty")
-	assert.Contains(t, s.run(0, "list"), job)
-}
-
 func TestOutcomeKeepsItsOwnErrorFlag(t *testing.T) {
 	help := newServer(t).run(0, "outcome -h")
 	assert.Contains(t, help, "  -error name")

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 func TestDataSubjectIsPreviewedAndErased(t *testing.T) {
@@ -31,11 +32,21 @@ func TestDataSubjectIsPreviewedAndErased(t *testing.T) {
 	assert.Contains(t, eve.get("?page=audit").text(), "request 17 (erased 0 answers, 1 job")
 }
 
-func TestErasureOfADataSubjectWithoutATokenShowsThePreview(t *testing.T) {
-	db := memory.New()
-	recordProfile(t, db, occurrence.RecordOptions{ID: "customer-7", DataSubject: "customer-7"})
-	answer := clientOf(t, db, eraser).get("?page=erase-subject&name=customer-7").submit("reason", "request 17", "for_good", "yes", "seen", "")
+func TestErasureOfADataSubjectNeedsTheTokenOfItsRecords(t *testing.T) {
+	s := newJobShop(t)
+	recordProfile(t, s.db, occurrence.RecordOptions{ID: "customer-7", DataSubject: "customer-7"})
+	preview := clientOf(t, s.db, eraser).get("?page=erase-subject&name=customer-7")
+	answer := preview.confirmErasure("seen", "")
 	assert.Equal(t, http.StatusConflict, answer.status)
 	assert.Contains(t, answer.text(), "These records will be erased")
-	assert.Equal(t, 1, countUnerased(t, db))
+
+	_, err := s.invoice.Record(t.Context(), s.db, "550", &occurrence.RecordOptions{DataSubject: "customer-7"})
+	require.NoError(t, err)
+	answer = preview.confirmErasure()
+	assert.Equal(t, http.StatusConflict, answer.status)
+	assert.Contains(t, answer.text(), "Nothing was erased")
+	assert.Equal(t, 1, countUnerased(t, s.db))
+
+	s.run(s.invoice, "")
+	assert.Contains(t, answer.confirmErasure().text(), "Complete No record", "a failed attempt changes no token")
 }

@@ -209,6 +209,7 @@ func TestScanThatTakesTooLongLeadsToTheCommand(t *testing.T) {
 	p := clientOf(t, timingOutStore{store.Wrap(memory.New())}, eraser).get(eraseLink + "&scan=yes")
 	assert.Equal(t, http.StatusServiceUnavailable, p.status)
 	assert.Contains(t, p.text(), "countersign erase -dry-run -id 'customer-7'")
+	assert.Contains(t, p.get("?page=erase&id="+url.QueryEscape("Acme\u00a0Ltd")).text(), `erase -dry-run -id $'Acme\xc2\xa0Ltd'`)
 }
 
 func TestBasicAuthGrantsTheFurtherRightsOnlyOnRequest(t *testing.T) {

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
@@ -189,18 +188,6 @@ func TestErasureTakesTheTenantsEffectOfAHiddenOwner(t *testing.T) {
 	for _, link := range []string{"?page=erase&id=customer-7", "?page=erase&id=customer-7&scan=yes"} {
 		assert.Contains(t, c.get(link).text(), "warehouse ship", link)
 	}
-}
-
-func TestSuggestedErasureKeepsAnInvisibleCharacter(t *testing.T) {
-	c := clientOf(t, slowLedger{store.Wrap(memory.New())}, superuser)
-	assert.Contains(t, c.get("?page=erase&id="+url.QueryEscape("Acme\u00a0Ltd")).text(), `erase -dry-run -id $'Acme\xc2\xa0Ltd'`)
-}
-
-// slowLedger makes the search of an erasure too slow for a page.
-type slowLedger struct{ store.Wrapper }
-
-func (slowLedger) FindEvidence(context.Context, []string) ([]ack.Record, error) {
-	return nil, context.DeadlineExceeded
 }
 
 func TestTenantGetsNoLinkToARequestAndNoAdviceForDevelopers(t *testing.T) {
