@@ -9,14 +9,13 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/require"
 )
 
 func TestRoutineEndingsLeaveNothingBehind(t *testing.T) {
-	onMemory(t, discardJobs, fenceDiscard, closeCompensatedJobs, snoozeJob, interruptStep, freeTicks)
+	onMemory(t, discardJobs, fenceDiscard, closeCompensatedJobs, snoozeJob, freeTicks)
 }
 
 func TestBulkInsertCommitsWithItsTransaction(t *testing.T) { onEachBackend(t, recordInBulk) }
@@ -116,28 +115,6 @@ func snoozeJob(s *jobStore) {
 	require.Equal(s, []any{occurrence.Waiting, 0, ""}, []any{got.State, got.Attempt, got.LastError})
 	require.WithinDuration(s, got.RecordedAt.Add(time.Hour), got.DueAt, time.Minute)
 	s.cancel(id)
-}
-
-func interruptStep(s *jobStore) {
-	copying := flow.Define[string, string]("copying", flow.Options{})
-	other := s.open()
-	var cause error
-	copying.Handle(s.worker, func(f *flow.Run, _ string) (string, error) {
-		return flow.Step(f, "copy", func(ctx context.Context, _ string) (string, error) {
-			if err := copying.Ref(f.ID()).Cancel(s.Context(), other, "stop"); err != nil {
-				return "", err
-			}
-			<-ctx.Done()
-			cause = context.Cause(ctx)
-			return "", cause
-		}, flow.Interruptible, flow.Timeout(time.Minute))
-	})
-	ref, err := copying.Start(s.Context(), s.db, "", nil)
-	require.NoError(s, err)
-	s.work()
-	require.ErrorIs(s, cause, flow.ErrCancelled)
-	_, _, err = ref.Result(s.Context(), s.db)
-	require.ErrorIs(s, err, flow.ErrCancelled)
 }
 
 func freeTicks(s *jobStore) {

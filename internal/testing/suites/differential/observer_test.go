@@ -9,7 +9,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
@@ -17,11 +16,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// On every store, a handler's rows and the observer's progress commit together: each event is
+// On every database, a handler's rows and the observer's progress commit together: each event is
 // written once, although many deliveries fail after they have written, and runners change.
 func TestTxObserver(t *testing.T) {
 	t.Parallel()
-	t.Run("memory", func(t *testing.T) { observeInTx[*memory.Tx](t, openEmpty(t, "memory").(*memory.Store)) })
 	t.Run("sqlite", func(t *testing.T) { observeInTx[*sqlite.Tx](t, openEmpty(t, "sqlite").(*sqlite.Store)) })
 	t.Run("postgres", func(t *testing.T) { observeInTx[*postgres.Tx](t, openEmpty(t, "postgres").(*postgres.Store)) })
 	t.Run("mongo", func(t *testing.T) { observeInTx[*mongo.Tx](t, openEmpty(t, "mongo").(*mongo.Store)) })

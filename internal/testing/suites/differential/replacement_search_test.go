@@ -35,7 +35,7 @@ func findReplacementsByTheirCauses(s *jobStore) {
 	}
 	for i, id := range changes {
 		cause := countersign.NewSubject(countersign.JobSubject, id)
-		at := s.readJob(id).RecordedAt
+		at := s.read(id).RecordedAt
 		found, err := s.db.FindOccurrences(s.Context(), occurrence.FindOccurrences{Cause: cause, From: at, Until: at})
 		require.NoError(s, err)
 		require.Equal(s, []occurrence.ReadOccurrence{{Scope: scope, ID: replacements[i]}}, found, "change %d", i)

@@ -29,13 +29,6 @@ func (s *jobStore) runInOrder(job *occurrence.Job[string]) (payloads []string) {
 	}
 }
 
-func (s *jobStore) readJob(id string) occurrence.Occurrence {
-	s.Helper()
-	job, err := s.db.ReadOccurrence(s.Context(), occurrence.ReadOccurrence{Scope: countersign.DefaultScope(), ID: id})
-	require.NoError(s, err)
-	return job
-}
-
 func TestReplacementKeepsThePlaceOfItsJob(t *testing.T) {
 	onMemory(t, replaceInTheQueue, replaceInAnOrder, replaceForLater)
 }
@@ -46,12 +39,12 @@ func replaceInTheQueue(s *jobStore) {
 	replaced := s.record(job, "a", occurrence.RecordOptions{UniqueKey: "a"})
 	s.record(job, "b", occurrence.RecordOptions{UniqueKey: "b"})
 	s.record(job, "last", occurrence.RecordOptions{})
-	due := s.readJob(replaced).DueAt
+	due := s.read(replaced).DueAt
 	s.advance(time.Minute)
 
 	replacement := s.record(job, "a0", occurrence.RecordOptions{UniqueKey: "a", Replace: true, ID: "own"})
-	require.Equal(s, occurrence.Cancelled, s.readJob(replaced).State)
-	require.Equal(s, due, s.readJob(replacement).DueAt, "it has waited as long as its work")
+	require.Equal(s, occurrence.Cancelled, s.read(replaced).State)
+	require.Equal(s, due, s.read(replacement).DueAt, "it has waited as long as its work")
 	var records []occurrence.Record
 	for _, name := range []string{"b1", "c1", "a1", "d1", "c2", "a2", "b2"} {
 		records = append(records, occurrence.Record{Trigger: job.Trigger(), IdempotencyID: name, Payload: fmt.Appendf(nil, "%q", name), UniqueKey: name[:1], Replace: true})

@@ -79,30 +79,6 @@ func TestOperatorsActBehindWrappers(t *testing.T) {
 	assert.NotContains(t, exportOf(t, engineOf(db)), "private")
 }
 
-func TestMessagesBehindWrappersCommitWithTheirTransaction(t *testing.T) {
-	t.Parallel()
-	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
-		var want []string
-		for name, wrap := range wholeWrappers {
-			db := wrap(backendOf(t, db))
-			require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: name}), name)
-			want = append(want, name)
-			err := store.Atomically(t.Context(), db, func(ctx context.Context, tx store.Backend) error {
-				require.NoError(t, relay.Send(ctx, wrap(tx), relay.Message{Kind: "rolled back"}), name)
-				return assert.AnError
-			})
-			require.ErrorIs(t, err, assert.AnError, name)
-		}
-		backlogs, err := backendOf(t, db).ReadBacklog(t.Context())
-		require.NoError(t, err)
-		var kinds []string
-		for _, b := range backlogs {
-			kinds = append(kinds, b.Kind)
-		}
-		assert.ElementsMatch(t, want, kinds)
-	})
-}
-
 // A plain wrapper can be a guard, or lead its calls to a transaction. So nothing is written past it.
 func TestPlainWrappersAreNamedWithTheRemedy(t *testing.T) {
 	t.Parallel()

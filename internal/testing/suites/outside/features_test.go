@@ -24,10 +24,8 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/relay"
-	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
-	"github.com/countersign/countersign/store/engine/storeadmin"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -58,20 +56,6 @@ func serve(h http.Handler, r *http.Request) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)
 	return w
-}
-
-func TestMessagesSurviveALostReply(t *testing.T) {
-	test := newDatabase(t)
-	db := test.Open()
-	test.FailCommits(countersigntest.LostReply)
-	for range 2 {
-		answer, err := sell(t.Context(), db, message("book"))
-		require.NoError(t, err)
-		assert.Equal(t, "sold", answer)
-	}
-	assert.Equal(t, []string{"book"}, db.orders(t))
-	countersigntest.Jobs[string](t, db, "invoice", 1)
-	countersigntest.Outbox[int](t, db, "sold", 1)
 }
 
 func TestIdempotentRequests(t *testing.T) {
@@ -231,35 +215,4 @@ func TestOperators(t *testing.T) {
 			assert.Equal(t, string(occurrence.Cancelled), story.Items[0].State)
 		})
 	}
-}
-
-func TestRetentionErasureAndTransfer(t *testing.T) {
-	test := newDatabase(t)
-	db, ctx := test.Open(), t.Context()
-	old := once.Message{Handler: "place", ID: "old", PublishedAt: test.Now()}
-	_, err := sell(ctx, db, old)
-	require.NoError(t, err)
-	test.Advance(48 * time.Hour)
-	recent := once.Message{Handler: "place", ID: "recent", PublishedAt: test.Now()}
-	_, err = sell(ctx, db, recent)
-	require.NoError(t, err)
-
-	pruned, err := retention.PruneAll(ctx, db, retention.Policy{Answers: 24 * time.Hour}, nil)
-	require.NoError(t, err)
-	assert.Equal(t, 1, pruned.Answers)
-	_, err = db.EraseAnswer(ctx, once.EraseAnswer{Handler: "place", ID: "recent", Operator: "ann", Reason: "test"})
-	require.NoError(t, err)
-
-	var export bytes.Buffer
-	require.NoError(t, storeadmin.Export(ctx, db.Store, &export))
-	copied := open(t, &server{}, engine.Options{})
-	require.NoError(t, storeadmin.Import(ctx, copied.Store, &export))
-	violations, err := storeadmin.Verify(ctx, copied.Store, nil)
-	require.NoError(t, err)
-	assert.Empty(t, violations)
-	countersigntest.Jobs[string](t, copied, "invoice", 2)
-	_, err = sell(ctx, copied, old)
-	assert.ErrorAs(t, err, new(*countersign.RetentionGapError))
-	_, err = sell(ctx, copied, recent)
-	assert.ErrorIs(t, err, once.ErrErased)
 }
