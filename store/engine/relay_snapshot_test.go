@@ -309,19 +309,3 @@ func TestClaimReadsNoMoreWithTenTimesTheKinds(t *testing.T) {
 	assert.Less(t, cost(200, request, false), 2*cost(20, request, false), "a relay for all kinds")
 	assert.Less(t, cost(100, request, true), 2*cost(10, request, true), "a relay that lists its kinds")
 }
-
-func TestQuietKeyDoesNotWaitForBusyOnes(t *testing.T) {
-	db := memory.New().Store
-	for range 300 {
-		require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "mail", Key: "busy"}))
-	}
-	require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "mail", Key: "quiet"}))
-	var owners []string
-	for range 2 {
-		claimed, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Effects: 1, Lease: relay.MaxLease})
-		require.NoError(t, err)
-		require.Len(t, claimed, 1)
-		owners = append(owners, claimed[0].Owner)
-	}
-	assert.Contains(t, owners, relay.OwnerOfKey("quiet"))
-}

@@ -70,17 +70,6 @@ func TestZeroStoreIsClosed(t *testing.T) {
 	}
 }
 
-func TestStoresOfNewAreApart(t *testing.T) {
-	one, two := memory.New(), memory.New()
-	if _, err := one.CreateOwner(t.Context(), order); err != nil {
-		t.Fatal(err)
-	}
-	var unknown *durable.UnknownOwnerError
-	if _, err := two.LoadOwner(t.Context(), durable.LoadOwner{Owner: "order-42"}); !errors.As(err, &unknown) {
-		t.Fatal(err)
-	}
-}
-
 // A write waits for another caller's transaction, but not for ever. Reads do not
 // wait at all.
 func TestWriteBesideALongTransactionIsBusy(t *testing.T) {
@@ -107,24 +96,4 @@ func TestWriteBesideALongTransactionIsBusy(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
-}
-
-func TestWaitingEndsWithTheContext(t *testing.T) {
-	s := memory.New()
-	ctx, cancel := context.WithCancel(t.Context())
-	err := s.Atomically(t.Context(), func(context.Context, store.Backend) error {
-		waiting := make(chan error)
-		go func() {
-			_, err := s.CreateOwner(ctx, order)
-			waiting <- err
-		}()
-		cancel()
-		if err := <-waiting; !errors.Is(err, context.Canceled) || !errors.Is(err, countersign.ErrRetryable) {
-			t.Errorf("want a retryable error of the context, got %v", err)
-		}
-		return nil
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
 }

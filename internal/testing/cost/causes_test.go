@@ -60,17 +60,6 @@ func storyOf(t *testing.T, s store.Backend, text string, isBounded bool) ops.Sto
 	return found.Stories[0]
 }
 
-func TestSearchesThatShareTheirReadsFindEachJobOfAChain(t *testing.T) {
-	db := openMetered(t, "memory")
-	s := db.newProcess()
-	addIdleTenants(t, s, 12)
-	runChain(t, db, s)
-	db.clock.Advance(time.Hour)
-	story := storyOf(t, s, "order-1", true)
-	assert.False(t, story.IsCut)
-	assert.Regexp(t, `^The job sync .*waits for a worker`, story.Verdict.Text)
-}
-
 func TestBoundedSearchAmongManyTenantsStopsAndSaysSo(t *testing.T) {
 	db := openMetered(t, "memory")
 	s := db.newProcess()
@@ -90,6 +79,8 @@ func TestBoundedSearchAmongManyTenantsStopsAndSaysSo(t *testing.T) {
 	assert.False(t, isPlanWhole())
 
 	db.clock.Advance(time.Hour) // now the searches can share their reads
-	assert.False(t, storyOf(t, s, "order-1", true).IsCut)
+	story := storyOf(t, s, "order-1", true)
+	assert.False(t, story.IsCut)
+	assert.Regexp(t, `^The job sync .*waits for a worker`, story.Verdict.Text)
 	assert.True(t, isPlanWhole())
 }
