@@ -32,16 +32,6 @@ func (w *world) bookAndLose(what string) func(context.Context, string) (string, 
 	}
 }
 
-func TestCallWhoseAnswerIsLostIsLookedUp(t *testing.T) {
-	w := newWorld(t)
-	w.start()
-	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
-		return flow.Call(f, "card", w.bookAndLose("card"), w.find)
-	}))
-	w.requireResult("card")
-	w.requireBooked("card")
-}
-
 func TestFinalErrorOfALookUpSettlesNothing(t *testing.T) {
 	w := newWorld(t)
 	ref := w.start()
@@ -372,6 +362,8 @@ func TestLedgerHasTheKeyOfACallAndNeitherItsErrorNorItsResult(t *testing.T) {
 	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
 		return flow.Call(f, "card", w.bookAndLose("ch_1"), w.find)
 	}))
+	w.requireResult("ch_1")
+	w.requireBooked("ch_1")
 	record := w.callRecord("card")
 	assert.Equal(t, ack.Acknowledged, record.State)
 	assert.Contains(t, w.byKey, record.ProviderKey)

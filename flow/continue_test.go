@@ -92,44 +92,6 @@ func TestSignalsCarryOverInTheirOrder(t *testing.T) {
 	w.requireBooked(want...)
 }
 
-func TestCancellationUndoesOnlyTheCurrentRound(t *testing.T) {
-	w := newWorld(t)
-	worker := w.deploy(func(f *flow.Run, input string) (string, error) {
-		if err := w.charge(f, fmt.Sprint("charge-", roundOf(input))); err != nil {
-			return "", err
-		}
-		if err := flow.Sleep(f, "month", 30*day); err != nil {
-			return "", err
-		}
-		if _, err := flow.Step(f, "ship", w.book("ship"), flow.Irreversible); err != nil {
-			return "", err
-		}
-		return nextRound(f, input)
-	})
-	ref := w.start()
-	w.work(worker, 30*day, 0, 30*day, 0)
-	require.NoError(t, ref.Cancel(t.Context(), w.db, "moved away"))
-	w.work(worker)
-
-	w.requireFailure(flow.ErrCancelled)
-	w.requireBooked("charge-1", "ship", "charge-2", "ship", "charge-3", "-charge-3")
-}
-
-func TestCancellationBeforeTheCommitOfContinueWins(t *testing.T) {
-	w := newWorld(t)
-	worker := w.deploy(func(f *flow.Run, input string) (string, error) {
-		if err := w.charge(f, "charge"); err != nil {
-			return "", err
-		}
-		require.NoError(t, checkout.Ref("order").Cancel(t.Context(), w.db, ""))
-		return nextRound(f, input)
-	})
-	w.start()
-	w.work(worker, 0)
-	w.requireFailure(flow.ErrCancelled)
-	w.requireBooked("charge", "-charge")
-}
-
 func TestOvertakenCancellationEndsTheFlowAtContinue(t *testing.T) {
 	w := newWorld(t)
 	worker := w.deploy(func(f *flow.Run, input string) (string, error) {

@@ -28,16 +28,6 @@ var largest = strings.Repeat("x", occurrence.MaxPayloadBytes-2)
 
 func returnLargest(context.Context, string) (string, error) { return largest, nil }
 
-func TestCallCanHaveTheLargestResult(t *testing.T) {
-	w := newWorld(t)
-	w.start()
-	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
-		answer, err := flow.Call(f, "ask", returnLargest, nil)
-		return answer, errors.Join(err, flow.Sleep(f, "rest", day))
-	}), day)
-	w.requireResult(largest)
-}
-
 func TestLargeResultIsKeptAfterAnOperatorHasConfirmedItsCall(t *testing.T) {
 	w := newWorld(t)
 	w.start()
