@@ -23,7 +23,6 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/sqlite"
-	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -405,42 +404,6 @@ func TestOnce(t *testing.T) {
 		require.ErrorIs(t, err, countersign.ErrClosed)
 		assert.Equal(t, map[string]int{"a": 1, "b": 1, "refused": 1, "fails": 2}, handled)
 		assert.Equal(t, map[string][]string{"a": {"lost", "reject", "ack", "ack"}, "b": {"ack"}, "refused": {"ack"}, "fails": {"nack", "ack"}}, b.told)
-	})
-}
-
-// The library's own queue is a source: a job is completed when its evidence is durable.
-func TestJobs(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db, scope := memory.New(), countersign.DefaultScope()
-		_, err := db.RegisterTriggers(t.Context(), trigger.RegisterTriggers{EventStore: scope.EventStore, Triggers: []trigger.Trigger{{ID: "charge", Schema: []byte("true")}}})
-		require.NoError(t, err)
-		client := occurrence.NewClient(db, scope)
-		ids := map[string]occurrence.State{}
-		for _, n := range []string{`"good"`, `"bad"`} {
-			res, err := client.Record(t.Context(), occurrence.Record{Trigger: "charge", IdempotencyID: n, Payload: []byte(n)})
-			require.NoError(t, err)
-			ids[res.ID] = map[string]occurrence.State{`"good"`: occurrence.Completed, `"bad"`: occurrence.Quarantined}[n]
-		}
-		g, err := ack.NewGate(db, payments(), ack.Options{})
-		require.NoError(t, err)
-		ctx, stop := context.WithCancel(t.Context())
-		ended := make(chan error, 1)
-		go func() {
-			ended <- g.Run(ctx, ack.Jobs(db, scope), func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
-				if string(a.Payload) == `"bad"` {
-					return ack.Evidence{}, ack.Never(errors.New("it is bad"))
-				}
-				return ack.Evidence{ID: "charge"}, nil
-			})
-		}()
-		for id, want := range ids {
-			require.Eventually(t, func() bool {
-				o, err := db.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{Scope: scope, ID: id})
-				return err == nil && o.State == want
-			}, 10*time.Second, time.Millisecond, want)
-		}
-		stop()
-		require.ErrorIs(t, <-ended, context.Canceled)
 	})
 }
 

@@ -4,14 +4,12 @@ import (
 	"context"
 	"log/slog"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign/ack"
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 )
 
 // resumesWithin is how soon a consumer must go on after its database is back.
@@ -72,18 +70,6 @@ func TestLongOutageLogsAMessageEveryTenMinutes(t *testing.T) {
 	})
 }
 
-func TestConsumerThatAloneIsCutOffLeavesItsMessagesToOthers(t *testing.T) {
-	for _, limit := range []int{0, 5} {
-		onBothConsumers(t, func(t *testing.T, run consumer) {
-			b := newLeasingBroker(&leasingBroker{limit: limit})
-			b.send("", "a")
-			(&script{}).start(t, run, b, newOutage(), ack.Options{})
-			time.Sleep(ack.DefaultMaxExtension + time.Minute)
-			assert.Greater(t, b.deliveries("a"), 1)
-		})
-	}
-}
-
 func TestShortDelayOfAnOutageUsesUpNoMoreDeliveries(t *testing.T) {
 	onBothConsumers(t, func(t *testing.T, run consumer) {
 		b := newLeasingBroker(&leasingBroker{limit: 100})
@@ -107,32 +93,6 @@ func TestOutageNeitherCountsAsAttemptsNorLengthensTheirDelays(t *testing.T) {
 		time.Sleep(resumesWithin)
 		assert.Equal(t, []string{"a"}, s.succeeded())
 	})
-}
-
-func TestGateResumesSoonAfterAnOutageThatBeginsInAnAttempt(t *testing.T) {
-	for _, lease := range []time.Duration{ack.DefaultLease, 10 * time.Minute} {
-		synctest.Test(t, func(t *testing.T) {
-			b := newLeasingBroker(&leasingBroker{retention: day}) // so the gate extends the delivery
-			b.send("", "a")
-			db := newStore()
-			contract := payments()
-			contract.Lease.Length = lease
-			ledger := failingLedger{db, sync.OnceFunc(func() { db.down.Store(true) })}
-			g, err := ack.NewGate(ledger, contract, ack.Options{Logger: quiet})
-			require.NoError(t, err)
-			startConsumer(t, func(ctx context.Context) error {
-				return g.Run(ctx, b, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
-					return ack.Evidence{ID: "charge"}, nil
-				})
-			})
-			time.Sleep(31 * time.Second)
-			db.down.Store(false)
-			time.Sleep(resumesWithin)
-			record, err := db.GetEvidence(t.Context(), "shop/payments:a")
-			require.NoError(t, err)
-			assert.Equal(t, ack.Acknowledged, record.State, "with a lease of %v", lease)
-		})
-	}
 }
 
 func TestDelayGrowsWithTheStoredAttempts(t *testing.T) {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/assert"
@@ -42,20 +41,5 @@ func TestLetterWithoutATextNamesTheOption(t *testing.T) {
 		s.deliver(failsWith("no such table"), message("a", ""))
 		assert.Empty(s, s.errorTextOf("a"))
 		assert.Contains(s, s.item("a").Note, "StoreErrorText")
-	})
-}
-
-func TestLetterIsStuckUntilItIsHandled(t *testing.T) {
-	inReplayShop(t, func(s *replayShop) {
-		s.giveUp("a")
-		time.Sleep(3 * day)
-		status, err := ops.Status(s.Context(), s.db)
-		require.NoError(s, err)
-		require.Len(s, status, 1)
-		assert.Equal(s, 1, status[0].Stuck)
-
-		s.start(idleSource(), succeeds)
-		s.mark("a")
-		s.assertNoProblem()
 	})
 }

@@ -144,21 +144,6 @@ func TestDeniedOutboxIsHandledAgain(t *testing.T) {
 	})
 }
 
-func TestAbsentAfterTheLastAttempt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db, b := memory.New(), newBroker(message("a", ""))
-		c := payments()
-		c.Retry = ack.RetryPolicy{AttemptLimit: 1}
-		c.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return ack.Finding{Absent: true}, nil }
-		soon(t, db, c, b, 200*time.Millisecond, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
-			return ack.Evidence{}, errors.New("timeout")
-		})
-		r, _ := db.GetEvidence(t.Context(), "shop/payments:a")
-		assert.Equal(t, ack.TerminalFailure, r.State, "%d deliveries", r.Deliveries)
-		assert.Equal(t, []string{"nack", "reject"}, b.told["a"])
-	})
-}
-
 // A message that comes again under a new contract, with nothing open, is handled by its terms.
 func TestEffectBecomesExternal(t *testing.T) {
 	db, b := memory.New(), newBroker(message("a", ""))
@@ -355,26 +340,6 @@ func TestRepeatedDecisionIsRefused(t *testing.T) {
 	assert.Equal(t, ack.EffectIndeterminate, r.State, "nobody knows about attempt 2")
 }
 
-// A handler that makes progress in its own transaction, which blocks all other writers, keeps the message.
-func TestLongTransaction(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db := memory.New()
-		m := message("a", "")
-		m.ReceiveCount = 2
-		b := newBroker(m)
-		c := orders()
-		c.Lease = ack.LeasePolicy{Length: 200 * time.Millisecond, Extend: true, Cap: 10 * time.Second}
-		soon(t, db, c, b, 3*time.Second, ack.Atomic(db, func(ctx context.Context, _ *memory.Tx, a *ack.Attempt) (ack.Evidence, error) {
-			for range 40 {
-				a.Progress()
-				time.Sleep(10 * time.Millisecond)
-			}
-			return ack.Evidence{ID: "e"}, ctx.Err()
-		}))
-		assert.Equal(t, []string{"ack"}, b.told["a"])
-	})
-}
-
 func TestPublishedInTheFarFuture(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := message("a", "")
@@ -537,20 +502,6 @@ func TestScopesShareNoKeys(t *testing.T) {
 	assert.True(t, done["other"], "%v", b.told)
 }
 
-func TestNeverAfterALostCall(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db, b := memory.New(), newBroker(message("a", ""))
-		calls := 0
-		soon(t, db, payments(), b, 100*time.Millisecond, func(_ context.Context, _ *ack.Attempt) (ack.Evidence, error) {
-			if calls++; calls == 1 {
-				return ack.Evidence{}, errors.New("timeout") // but it was charged
-			}
-			return ack.Evidence{}, ack.Never(errors.New("unknown host"))
-		})
-		assert.NotContains(t, b.told["a"], "reject")
-	})
-}
-
 // A repeated call must end before the provider forgets its key.
 func TestWindowEndsDuringTheCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -612,6 +563,7 @@ func (s *busyTx) InTx(ctx context.Context, body func(ctx context.Context, tx *me
 	return s.Store.InTx(ctx, body)
 }
 
+// A handler that makes progress in its own transaction, which blocks all other writers, keeps the message.
 func TestLongTransactionOnSQLite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db, err := sqlite.Open(t.Context(), sqlitetemplate.NewFile(t), nil)

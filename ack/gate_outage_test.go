@@ -38,14 +38,20 @@ func stateAfterOutage(t *testing.T, source ack.Source, contract ack.Contract, ou
 	return record.State
 }
 
-func TestGateResumesSoonAfterAnOutageThatEndsLateInALongLease(t *testing.T) {
-	for _, outage := range []time.Duration{54 * time.Minute, 59 * time.Minute, 61 * time.Minute} {
+func TestGateResumesSoonAfterAnOutageThatBeginsInAnAttempt(t *testing.T) {
+	for _, c := range []struct{ lease, outage time.Duration }{
+		{ack.DefaultLease, 31 * time.Second},
+		{10 * time.Minute, 31 * time.Second},
+		{time.Hour, 54 * time.Minute},
+		{time.Hour, 59 * time.Minute},
+		{time.Hour, 61 * time.Minute},
+	} {
 		synctest.Test(t, func(t *testing.T) {
-			b := newLeasingBroker(&leasingBroker{retention: day})
+			b := newLeasingBroker(&leasingBroker{retention: day}) // so the gate extends the delivery
 			b.send("", "a")
 			contract := payments()
-			contract.Lease.Length = time.Hour
-			assert.Equal(t, ack.Acknowledged, stateAfterOutage(t, b, contract, outage), "after %v", outage)
+			contract.Lease.Length = c.lease
+			assert.Equal(t, ack.Acknowledged, stateAfterOutage(t, b, contract, c.outage), "a lease of %v, after %v", c.lease, c.outage)
 		})
 	}
 }

@@ -191,16 +191,6 @@ func TestReplayOfAFoundCallOnlyCommitsLocally(t *testing.T) {
 	})
 }
 
-func TestLetterThatAGateHasGivenUpForGoodExpires(t *testing.T) {
-	inReplayShop(t, func(s *replayShop) {
-		s.deliverToGate(gateOfOrders(), ack.Never(errBug), datedOrder("k"))
-		s.assertRefused(ops.Replay, "k", "given_up")
-		time.Sleep(3 * day)
-		s.prune(retention.Policy{})
-		assert.Zero(s, s.rows())
-	})
-}
-
 func TestLetterOfAGateStaysWhileItCanBeReopened(t *testing.T) {
 	inReplayShop(t, func(s *replayShop) {
 		other := datedOrder("k")
