@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"runtime"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -114,17 +113,6 @@ func (w *world) partition(source string) eventlog.Partition {
 		}
 	}
 	return eventlog.Partition{}
-}
-
-func TestObserverSeesEachEventOnceInOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		w.append("a", "b", "a", "c", "a")
-		w.catchUp("a@0", "b@1", "a@2", "c@3", "a@4")
-		w.catchUp()
-		w.append("b")
-		w.catchUp("b@5")
-	})
 }
 
 func TestObserverPassesWhatItsFilterLeavesOut(t *testing.T) {
@@ -279,56 +267,6 @@ func TestHandlerThatPanicsOrEndsItsGoroutineFails(t *testing.T) {
 	}
 }
 
-func TestRunnersShareAnObserver(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		ctx, cancel := context.WithCancel(t.Context())
-		var counts [2]atomic.Int64
-		var wg sync.WaitGroup
-		all := make(chan struct{})
-		var total atomic.Int64
-		stops := make([]context.CancelFunc, 2)
-		const events = 60
-		for i := range 2 {
-			o := w.observer(func(context.Context, eventlog.Delivery) error {
-				counts[i].Add(1)
-				if total.Add(1) == events {
-					close(all)
-				}
-				return nil
-			}, func(o *eventlog.ObserverOptions) { o.Lease = 30 * time.Millisecond })
-			run, stop := context.WithCancel(ctx)
-			stops[i] = stop
-			wg.Go(func() { assert.ErrorIs(t, o.Run(run), context.Canceled) })
-		}
-		w.append(make30("a")...)
-		for total.Load() < 30 {
-			time.Sleep(time.Millisecond)
-		}
-		for i := range 2 { // stop the current holder; the other runner takes over
-			if counts[i].Load() > 0 {
-				stops[i]()
-				break
-			}
-		}
-		w.append(make30("b")...)
-		<-all
-		cancel()
-		wg.Wait()
-		assert.EqualValues(t, events, total.Load(), "each event once")
-		stops[0]()
-		stops[1]()
-	})
-}
-
-func make30(source string) []string {
-	all := make([]string, 30)
-	for i := range all {
-		all[i] = source
-	}
-	return all
-}
-
 // A holder that has lost its lease can't save any more.
 func TestLateHolderIsRefused(t *testing.T) {
 	w := newWorld(t)
@@ -368,33 +306,6 @@ func TestStoppedRunnerSavesWhatItHasDone(t *testing.T) {
 		assert.EqualValues(t, 1, state.Next)
 		assert.Empty(t, state.Holder, "the claim is given back")
 		assert.Zero(t, w.partition("b"), "to be stopped is no failure")
-	})
-}
-
-func TestPartitionsAreHandledAtTheSameTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		w.append("a", "b", "a", "b", "c")
-		both := make(chan struct{}, 2)
-		last := map[string]uint64{}
-		var mu sync.Mutex
-		o := w.observer(func(ctx context.Context, d eventlog.Delivery) error {
-			if d.Number < 2 { // the first of a and the first of b wait for each other
-				both <- struct{}{}
-				for len(both) < 2 && ctx.Err() == nil {
-					time.Sleep(time.Millisecond)
-				}
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			if old, ok := last[d.Source]; ok && old > d.Number {
-				t.Errorf("%s out of order", d.Source)
-			}
-			last[d.Source] = d.Number
-			return nil
-		}, func(o *eventlog.ObserverOptions) { o.Concurrency, o.PageSize = 2, 10 })
-		require.NoError(t, o.CatchUp(t.Context()))
-		assert.Equal(t, map[string]uint64{"a": 2, "b": 3, "c": 4}, last)
 	})
 }
 

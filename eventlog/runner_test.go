@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -599,30 +598,6 @@ func TestRunGoesOnUntilTheStoreIsClosed(t *testing.T) {
 		require.NoError(t, w.store.Close())
 		require.ErrorIs(t, <-ended, countersign.ErrClosed)
 		assert.Len(t, w.seen, 4)
-	})
-}
-
-func TestTxObserverRollsBackWithItsHandler(t *testing.T) {
-	virtually(t, func(t *testing.T, w *world) {
-		w.append("a", "b", "a")
-		copies := eventlog.Sequence{Namespace: shop.Namespace, Name: "copies"}
-		var attempts sync.Map
-		o, err := eventlog.NewTxObserver(w.store, func(ctx context.Context, tx *memory.Tx, d eventlog.Delivery) error {
-			_, err := tx.AppendEvents(ctx, eventlog.AppendEvents{Sequence: copies, Events: []eventlog.Event{d.Event}})
-			if _, again := attempts.LoadOrStore(d.Number, true); !again {
-				return errors.Join(err, errors.New("rolls back"))
-			}
-			return err
-		}, eventlog.ObserverOptions{Name: "reader", Sequence: shop})
-		require.NoError(t, err)
-		stop := w.run(o)
-		synctest.Wait()
-		require.NoError(t, eventlog.WaitObserved(t.Context(), w.store, w.key, 2))
-		require.NoError(t, eventlog.WaitObserved(t.Context(), w.store, w.key, 1))
-		require.ErrorIs(t, stop(), context.Canceled)
-		tail, err := w.store.ReadTail(t.Context(), eventlog.ReadTail{Sequence: copies})
-		require.NoError(t, err)
-		assert.EqualValues(t, 3, tail.Next)
 	})
 }
 

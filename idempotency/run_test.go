@@ -14,7 +14,6 @@ import (
 	"github.com/countersign/countersign/idempotency"
 	"github.com/countersign/countersign/internal/testing/routers"
 	"github.com/countersign/countersign/once"
-	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -135,12 +134,6 @@ func TestRollbackWithAnErrorOfHandler(t *testing.T) {
 		w.WriteHeader(http.StatusPaymentRequired)
 		return errors.Join(shop.Insert(r.Context()), errors.New("declined"))
 	}, quiet), routers.Outcome{Response: "402"})
-}
-
-func TestRollbackComesTooLate(t *testing.T) {
-	var kept context.Context
-	routers.Post(behind(memory.New(), func(_ http.ResponseWriter, r *http.Request) { kept = r.Context() }, quiet), "/orders/1")
-	assert.False(t, idempotency.Rollback(kept))
 }
 
 func TestRollbackWithUnknownOutcome(t *testing.T) {

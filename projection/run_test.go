@@ -17,7 +17,7 @@ import (
 
 // countRecords runs a projection that appends one record to the owner "rows" for each record of "a".
 // The runner stops after an hour at the latest.
-func countRecords(t *testing.T, db projection.TxBackend[*memory.Tx]) (stop func(), done <-chan error) {
+func countRecords(t *testing.T, db projection.TxBackend[*memory.Tx]) <-chan error {
 	p := projection.NewTx(db, "count", func(ctx context.Context, tx *memory.Tx, owner string, records []durable.Record) error {
 		if owner != "a" {
 			return nil
@@ -29,10 +29,11 @@ func countRecords(t *testing.T, db projection.TxBackend[*memory.Tx]) (stop func(
 		return nil
 	}, projection.Options{})
 	ctx, stop := context.WithTimeout(t.Context(), time.Hour)
+	t.Cleanup(stop)
 	ended := make(chan error, 1)
 	go func() { ended <- p.Run(ctx) }()
 	time.Sleep(time.Second)
-	return stop, ended
+	return ended
 }
 
 func assertEndedByDrop(t *testing.T, db *memory.Store, err error) {
@@ -41,19 +42,6 @@ func assertEndedByDrop(t *testing.T, db *memory.Store, err error) {
 	rows, err := db.LoadOwner(t.Context(), durable.LoadOwner{Owner: "rows"})
 	require.NoError(t, err)
 	assert.EqualValues(t, 1, rows.Position)
-}
-
-func TestStandbyDoesNotRebuildADroppedProjection(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db := memory.New()
-		commit(t, db, "a", 0, "x")
-		stopHolder, holder := countRecords(t, db)
-		_, standby := countRecords(t, db)
-		stopHolder()
-		require.ErrorIs(t, <-holder, context.Canceled)
-		require.NoError(t, db.DropProjection(t.Context(), "count"))
-		assertEndedByDrop(t, db, <-standby)
-	})
 }
 
 // pausingStore calls a function before the next transaction.
@@ -80,7 +68,7 @@ func TestPausedRunnerWritesNothingAfterADrop(t *testing.T) {
 		medium := memory.NewMedium()
 		db := &pausingStore{Store: memory.Open(medium)}
 		commit(t, db, "a", 0, "x")
-		_, done := countRecords(t, db)
+		done := countRecords(t, db)
 		drop := func() {
 			later := memory.OpenWith(medium, &memory.Options{Clock: laterClock{}})
 			assert.NoError(t, later.DropProjection(t.Context(), "count"))

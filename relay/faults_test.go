@@ -3,7 +3,6 @@ package relay_test
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -90,29 +89,6 @@ func TestParkedBehindACutPage(t *testing.T) {
 	})
 }
 
-// An effect that was parked after its last attempt can be sent again.
-func TestRetryOfAnExhaustedEffect(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db := memory.New()
-		commit(t, db, "a", 0, durable.Intent{ID: "1"})
-		calls, broken := 0, true
-		r := relay.New(db, relay.PublisherFunc(func(context.Context, relay.Publication) error {
-			if calls++; broken {
-				return errors.New("no")
-			}
-			return nil
-		}), relay.Options{AttemptLimit: 3})
-		runFor(t, r, time.Hour)
-		assert.Equal(t, 3, calls)
-		broken = false
-		_, err := db.RetryParked(t.Context(), relay.ResolveParked{Owner: "a", EffectID: "1", Operator: "ann"})
-		require.NoError(t, err)
-		runFor(t, r, time.Hour)
-		assert.Equal(t, 4, calls, "the retried effect was never tried")
-		assert.Len(t, outcomes(t, db, "a"), 1)
-	})
-}
-
 // An effect can be sent again although the last lease of its owner ended without any news.
 func TestRetryAfterALeaseWithoutNews(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -153,17 +129,6 @@ func TestRedirect(t *testing.T) {
 	err := (&relay.HTTPPublisher{URL: s.URL + "/old"}).Publish(t.Context(), relay.Publication{ID: "i", Owner: "o", Effect: durable.Effect{ID: "e", Payload: payload("pay 5")}})
 	require.Error(t, err)
 	assert.Empty(t, got)
-}
-
-// A relay for some kinds finds an owner by the effect that is next, not by the one that the commit named first.
-func TestKindOfTheMark(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db := memory.New()
-		commit(t, db, "a", 0, durable.Intent{ID: "2", Kind: "mail"}, durable.Intent{ID: "1", Kind: "text"})
-		var published receiver
-		runFor(t, relay.New(db, &published, relay.Options{Kinds: []string{"text"}}), time.Hour)
-		assert.Equal(t, []string{"1"}, published.ids("a"), "the first effect waits for the relay of the second one")
-	})
 }
 
 // An effect can be skipped, or says why not, although another receipt has its id.

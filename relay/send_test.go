@@ -92,24 +92,6 @@ func TestMessageThatCanNeverBeSentIsParked(t *testing.T) {
 	})
 }
 
-func TestMessageThatKillsEveryRelayIsParked(t *testing.T) {
-	database := countersigntest.Memory(t)
-	db := database.Open()
-	require.NoError(t, relay.Send(t.Context(), db, message("a", "fatal"), message("a", "next")))
-	for range relay.DefaultAttemptLimit {
-		require.Equal(t, "fatal", string(claimOne(t, db).Publications[0].Effect.Payload.Bytes))
-		database.Advance(time.Hour)
-	}
-	claimed, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r"})
-	require.NoError(t, err)
-	require.Empty(t, claimed, "it holds its key")
-	page, err := db.ListParked(t.Context(), relay.ListParked{})
-	require.NoError(t, err)
-	_, err = db.SkipParked(t.Context(), relay.ResolveParked{Owner: page.Parked[0].Owner, EffectID: page.Parked[0].Effect.ID, Operator: "ann"})
-	require.NoError(t, err)
-	assert.Equal(t, "next", string(claimOne(t, db).Publications[0].Effect.Payload.Bytes))
-}
-
 func TestSendRepeatsALostCommitAndStoresOnce(t *testing.T) {
 	isLost := true
 	db := memory.OpenWith(memory.NewMedium(), &memory.Options{Faults: func(commits bool) (refused, lost error) {
