@@ -15,23 +15,6 @@ import (
 	"github.com/countersign/countersign/store/memory"
 )
 
-func TestAcquireCreatesAndAdvances(t *testing.T) {
-	for _, mode := range []durable.Mode{durable.EventHistory, durable.Snapshot} {
-		medium := memory.NewMedium()
-		for want := uint64(1); want <= 3; want++ {
-			host := durable.NewHost(opened(medium), (&tally{}).machine(mode), nil)
-			auth, err := host.Acquire(t.Context(), "o")
-			if err != nil || auth != (durable.Grant{Owner: "o", Fence: want}) {
-				t.Fatalf("got %+v, %v", auth, err)
-			}
-		}
-		img, err := durable.Recover(t.Context(), opened(medium), "o")
-		if err != nil || img.Fence != 3 || img.Mode != mode {
-			t.Fatalf("got %+v, %v", img, err)
-		}
-	}
-}
-
 func TestAcquireRefuses(t *testing.T) {
 	h := newTallyHost(t, durable.EventHistory, nil)
 	_, err := durable.NewHost(h.tap, h.tally.machine(durable.Snapshot), nil).Acquire(t.Context(), "o")

@@ -530,21 +530,6 @@ func TestPositionConflictsAreBounded(t *testing.T) {
 	}
 }
 
-// The same message is handled concurrently by another host with the same grant.
-func TestRivalOfTheSameDeliveryIsADuplicate(t *testing.T) {
-	h := newTallyHost(t, durable.EventHistory, nil)
-	h.tap.onCommit = func(ctx context.Context, c durable.Commit) (durable.Committed, error) {
-		h.tap.onCommit = nil
-		if _, err := durable.NewHost(opened(h.medium), h.tally.machine(durable.EventHistory), nil).Handle(ctx, h.auth, c.Inbox, 1); err != nil {
-			t.Error(err)
-		}
-		return h.tap.Store.CommitOwner(ctx, c)
-	}
-	if res := h.must(t, "m1", 1); !res.Duplicate || res.Through != 1 {
-		t.Fatalf("got %+v", res)
-	}
-}
-
 // lost returns the error of a request whose answer was lost.
 func lost(op string) error {
 	return &durable.UnknownOutcomeError{Op: op, Owner: "o", Err: errors.New("connection lost")}

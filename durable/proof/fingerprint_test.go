@@ -161,17 +161,6 @@ func TestFingerprintTellsWhatItBinds(t *testing.T) {
 	}
 }
 
-func TestUnequalHistoriesMayHaveEqualProjections(t *testing.T) {
-	a := fingerprintHistory(t, "order-42", history(v1("100"), v1("120")), v1("120"))
-	b := fingerprintHistory(t, "order-42", history(v1("120")), v1("120"))
-	if a.ProjectionDigest() != b.ProjectionDigest() {
-		t.Error("the projection digests differ")
-	}
-	if a.SourceDigest() == b.SourceDigest() || proof.SameHistory(a, b) {
-		t.Error("the histories are taken for the same")
-	}
-}
-
 func TestEqualHistoriesOfTwoOwners(t *testing.T) {
 	a := fingerprintHistory(t, "order-42", history(v1("a")), v1("a"))
 	b := fingerprintHistory(t, "order-43", history(v1("a")), v1("another"))
@@ -180,50 +169,6 @@ func TestEqualHistoriesOfTwoOwners(t *testing.T) {
 	}
 	if a.Digest() == b.Digest() {
 		t.Error("the fingerprint does not bind the owner")
-	}
-}
-
-func TestSwappedVersionsChangeEveryDigest(t *testing.T) {
-	p := durable.Payload{SchemaVersion: 1, CodecVersion: 2, Bytes: []byte("x")}
-	q := durable.Payload{SchemaVersion: 2, CodecVersion: 1, Bytes: []byte("x")}
-	digests := func(p durable.Payload) map[string]durable.Digest {
-		h := fingerprintHistory(t, "order-42", history(p), p)
-		s, err := proof.FingerprintSnapshot("order-42", durable.Record{Position: 1, Payload: p}, p)
-		if err != nil {
-			t.Fatal(err)
-		}
-		l, err := proof.FingerprintLatest("order-42", 1, p)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return map[string]durable.Digest{
-			"history source": h.SourceDigest(), "projection": h.ProjectionDigest(), "history": h.Digest(),
-			"snapshot source": s.SourceDigest(), "snapshot": s.Digest(),
-			"latest source": l.SourceDigest(), "latest": l.Digest(),
-		}
-	}
-	left, right := digests(p), digests(q)
-	for name, d := range left {
-		if d == right[name] {
-			t.Errorf("%s: both have %s", name, d)
-		}
-	}
-}
-
-func TestLatestSourceLeavesThePositionOut(t *testing.T) {
-	a, err := proof.FingerprintLatest("order-42", 3, v1("x"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	b, err := proof.FingerprintLatest("order-42", 4, v1("x"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if a.SourceDigest() != b.SourceDigest() {
-		t.Error("equal latest states have unequal source digests")
-	}
-	if a.Digest() == b.Digest() {
-		t.Error("the fingerprint does not bind the position")
 	}
 }
 

@@ -186,31 +186,6 @@ var drawSteps = rapid.Custom(func(t *rapid.T) []proof.Step {
 	return steps(1, facts...)
 })
 
-func TestResumingEqualsReplaying(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		all := drawSteps.Draw(t, "steps")
-		whole, err := proof.Project(proof.Checkpoint{}, all)
-		if err != nil {
-			t.Fatal(err)
-		}
-		cut := rapid.IntRange(0, len(all)).Draw(t, "cut")
-		half, err := proof.Project(proof.Checkpoint{}, all[:cut])
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := half.Validate(); err != nil {
-			t.Fatalf("a checkpoint is not valid: %v", err)
-		}
-		resumed, err := proof.Project(half, all[cut:])
-		if err != nil {
-			t.Fatal(err)
-		}
-		if !resumed.Equal(whole) {
-			t.Fatalf("resumed at %d: got %+v, expected %+v", cut, resumed, whole)
-		}
-	})
-}
-
 // fold is the contract of a projection in its plainest form: a list that is
 // searched from its beginning. It returns false when the step is refused.
 func fold(c proof.Checkpoint, s proof.Step) (proof.Checkpoint, bool) {

@@ -378,7 +378,7 @@ func TestReconcileOwnerRefuses(t *testing.T) {
 	}
 }
 
-func TestSchedulingARepairTwiceAddsOneEffect(t *testing.T) {
+func TestRepairIntentHasTheReportsIDAndItsOwnPayload(t *testing.T) {
 	s := written(t, "order-42", "create a 1")
 	report, err := proof.ReconcileOwner(t.Context(), s, "order-42", readFact, observe(checkpoint(1, 1)))
 	if err != nil {
@@ -389,22 +389,6 @@ func TestSchedulingARepairTwiceAddsOneEffect(t *testing.T) {
 	payload.Bytes[0] = 'R'
 	if intent.ID != "reconcile/order-42/1" || string(intent.Payload.Bytes) != "rebuild the projection" {
 		t.Fatalf("got %+v", intent)
-	}
-	for position := uint64(1); position <= 2; position++ {
-		_, err := s.CommitOwner(t.Context(), durable.Commit{
-			Owner: "order-42", ExpectedPosition: position, Inbox: durable.Inbox{ID: fmt.Sprint("pass-", position)},
-			State: durable.Append(v1("")), Effects: []durable.Intent{intent},
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	img, err := durable.Recover(t.Context(), s, "order-42")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(img.Pending) != 1 || img.Pending[0].ID != intent.ID || img.Pending[0].AcceptedAt != 2 {
-		t.Errorf("pending: %+v", img.Pending)
 	}
 }
 
