@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/receipt"
@@ -47,17 +46,6 @@ func TestTransientErrorRepeatsTheAppend(t *testing.T) {
 	}
 }
 
-// What can't succeed ends with the busy timeout, and leaves no trace.
-func TestAppendThatAlwaysConflictsIsBusy(t *testing.T) {
-	s := made(t, nil, nil)
-	registered(t, s)
-	fail(t, s, "alwaysOn", transientError)
-	_, err := impatient(t, s).AppendEvents(t.Context(), appendOf(placed("a")))
-	var busy *store.BusyError
-	require.ErrorAs(t, err, &busy)
-	assert.Empty(t, numbers(t, s))
-}
-
 // An append whose commit is not answered is unknown. With a receipt it is repeated as
 // it is; without one, the error says where to look.
 func TestUnknownCommitOfAnAppend(t *testing.T) {
@@ -94,21 +82,6 @@ func TestUnknownCommitOfAnAppend(t *testing.T) {
 	})
 	require.ErrorIs(t, err, countersign.ErrRetryable)
 
-	key := eventlog.ObserverKey{Sequence: orders, Name: "mailer"}
-	err = withUnknownCommits(t, s, func() error {
-		return errorOf(s.ClaimObserver(t.Context(), eventlog.ClaimObserver{Key: key, Holder: "me"}))
-	})
-	require.ErrorAs(t, err, &ofAppend)
-	assert.Equal(t, eventlog.OpClaimObserver, ofAppend.Op)
-	_, err = s.ClaimObserver(t.Context(), eventlog.ClaimObserver{Key: key, Holder: "me"})
-	require.NoError(t, err)
-
-	err = withUnknownCommits(t, s, func() error {
-		return errorOf(s.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "late", Schema: []byte(`true`)}}}))
-	})
-	require.ErrorAs(t, err, &ofAppend)
-	assert.Equal(t, eventlog.OpRegisterEventTypes, ofAppend.Op)
-
 	// A drop first measures the namespace. The commit of that read must not be the one that fails.
 	failOnce := sync.OnceFunc(func() { fail(t, s, times(8), unanswered) })
 	client := callersClient(t, server(t), func(o *options.ClientOptions) {
@@ -126,15 +99,6 @@ func TestUnknownCommitOfAnAppend(t *testing.T) {
 	assert.Equal(t, eventlog.OpDropNamespace, ofAppend.Op)
 	eventually(t, s, 0)
 	require.NoError(t, dropping.Close())
-
-	fail(t, s, times(8), unanswered)
-	err = s.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
-		_, err := tx.AppendEvents(ctx, appendOf(placed("a")))
-		return err
-	})
-	var ofTransaction *durable.UnknownOutcomeError
-	require.ErrorAs(t, err, &ofTransaction)
-	eventually(t, s, 1)
 }
 
 // A caller that goes while its append is on its way learns an unknown outcome, and

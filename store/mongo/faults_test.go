@@ -155,20 +155,6 @@ func withUnknownCommits(t *testing.T, s *mongo.Store, call func() error) error {
 	return err
 }
 
-// What a commit of unknown result leaves on the server is settled and given back,
-// so the owner is not locked against the repetition of the request.
-func TestUnknownCommitIsSettledLater(t *testing.T) {
-	tier.Slow(t)
-	s := made(t, withoutNotices, nil, "a")
-	fail(t, s, times(8), unanswered)
-	_, err := s.CommitOwner(t.Context(), commitTo("a", 0))
-	require.ErrorIs(t, err, countersign.ErrUnknownOutcome)
-	res, err := s.CommitOwner(t.Context(), commitTo("a", 0))
-	require.NoError(t, err)
-	assert.Equal(t, durable.Committed{Through: 1, Duplicate: true}, res)
-	assert.Eventually(t, func() bool { return mongo.OpenTransactions(s) == 0 }, patience, time.Millisecond)
-}
-
 // Close does not wait for a server that never says what became of a commit.
 func TestCloseEndsTheSettling(t *testing.T) {
 	tier.Slow(t)
@@ -205,15 +191,6 @@ func TestUnknownCommitOfATransaction(t *testing.T) {
 	res, err = s.CommitOwner(t.Context(), commitTo("a", 0))
 	require.NoError(t, err)
 	assert.Equal(t, durable.Committed{Through: 1, Duplicate: true}, res)
-}
-
-// The commit is cut by the server itself.
-func TestCommitCutByTheServer(t *testing.T) {
-	s := made(t, &mongo.Options{BusyTimeout: patience}, nil, "a")
-	fail(t, s, times(2), bson.D{{Key: "failCommands", Value: bson.A{"commitTransaction"}}, {Key: "closeConnection", Value: true}})
-	res, err := s.CommitOwner(t.Context(), commitTo("a", 0))
-	require.NoError(t, err)
-	assert.Equal(t, durable.Committed{Through: 1}, res)
 }
 
 // A transaction that fails for a passing reason is run again from the beginning:

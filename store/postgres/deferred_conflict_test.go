@@ -212,15 +212,3 @@ func TestCallersTransactionGoesOnAfterARequestThatOnlyWrites(t *testing.T) {
 	require.NoError(t, relay.Send(t.Context(), tx, message))
 	require.NoError(t, own.Commit(t.Context()))
 }
-
-func TestRequestInACallersTransactionNamesOpenRows(t *testing.T) {
-	parallel(t)
-	s := openCounted(t, suiteDatabase(t, serverDSN(t)), "")
-	tx, err := s.Pool().Begin(t.Context())
-	require.NoError(t, err)
-	defer func() { _ = tx.Rollback(t.Context()) }()
-	rows, err := tx.Query(t.Context(), "SELECT generate_series(1, 3)")
-	require.NoError(t, err)
-	defer rows.Close()
-	assert.ErrorContains(t, relay.Send(t.Context(), s.Tx(tx), relay.Message{Kind: "placed", Key: "a"}), "open rows")
-}

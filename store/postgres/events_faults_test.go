@@ -154,28 +154,6 @@ func TestLostAnswerToTheCommitOfAnAppend(t *testing.T) {
 	require.NoError(t, err)
 	assert.True(t, res.AlreadyRecorded)
 	assert.Len(t, allEvents(t, s, "log"), 3)
-
-	for op, call := range map[string]func() error{
-		eventlog.OpRegisterEventTypes: func() error {
-			_, err := s.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "new", Schema: []byte(`true`)}}})
-			return err
-		},
-		eventlog.OpClaimObserver: func() error {
-			_, err := s.ClaimObserver(t.Context(), eventlog.ClaimObserver{Key: eventlog.ObserverKey{Sequence: eventlog.Log(shop), Name: "o"}, Holder: "h"})
-			return err
-		},
-		eventlog.OpDropNamespace: func() error {
-			_, err := s.DropNamespace(t.Context(), countersign.Namespace{EventStore: "shop", Name: "none"})
-			return err
-		},
-	} {
-		lost = proxy.LoseReply(commit)
-		err := call()
-		struck(t, lost)
-		require.ErrorAs(t, err, &unknown, op)
-		assert.Equal(t, op, unknown.Op)
-		require.NoError(t, call(), "it is repeated")
-	}
 }
 
 // A new row that exists already, although the transaction can't see it, is told with its

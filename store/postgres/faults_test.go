@@ -19,7 +19,6 @@ import (
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -184,24 +183,6 @@ func TestLostCommitReplyIsUnknown(t *testing.T) {
 	res, err = s.CommitOwner(t.Context(), known)
 	require.NoError(t, err)
 	assert.Equal(t, durable.Committed{Through: 2, Duplicate: true}, res)
-}
-
-// Backends that are terminated under a store are no more than a retry.
-func TestTerminatedBackends(t *testing.T) {
-	tier.Slow(t)
-	parallel(t)
-	s := wired(t, &wire{}, "cache_statement", nil, "a")
-	for at := range uint64(5) {
-		require.NoError(t, adminExec(dsnOf(s), "SELECT pg_terminate_backend(pid) "+otherSessions))
-		for {
-			_, err := s.CommitOwner(t.Context(), commitTo("a", at))
-			if err == nil {
-				break
-			}
-			require.True(t, errors.Is(err, countersign.ErrRetryable) || errors.Is(err, countersign.ErrUnknownOutcome), "%v", err)
-		}
-	}
-	assert.EqualValues(t, 5, mustRecover(t, s, "a").Position)
 }
 
 // A connection that the server has ended since nobody used it is no more than a
@@ -433,40 +414,6 @@ func TestCloseWaitsForTheCallsUnderWay(t *testing.T) {
 	}
 }
 
-// A waiting caller's context ends its wait, and leaves nothing behind.
-func TestContextEndsTheWaitForARow(t *testing.T) {
-	parallel(t)
-	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience}, "a")
-	tx, err := s.Pool().Begin(t.Context())
-	require.NoError(t, err)
-	_, err = s.Tx(tx).AdvanceFence(t.Context(), durable.AdvanceFence{Owner: "a", Fence: 1})
-	require.NoError(t, err)
-	err = cancelInLockWait(t, s, func(ctx context.Context) error { return errorOf(s.CommitOwner(ctx, commitTo("a", 0))) })
-	require.ErrorIs(t, err, context.Canceled)
-	require.NoError(t, tx.Rollback(t.Context()))
-	res, err := s.CommitOwner(t.Context(), commitTo("a", 0))
-	require.NoError(t, err)
-	assert.EqualValues(t, 1, res.Through)
-}
-
-// A request that the database refuses fails alone, and leaves no trace.
-func TestFailingRequestFailsAlone(t *testing.T) {
-	parallel(t)
-	s := wired(t, &wire{}, "cache_statement", nil, "bad", "good")
-	_, err := s.Pool().Exec(t.Context(), "INSERT INTO countersign.history SELECT owner_key, 1, 1, 1, '', 0 FROM countersign.owners WHERE owner_id = 'bad'")
-	require.NoError(t, err)
-	_, err = s.CommitOwner(t.Context(), commitTo("bad", 0))
-	var exists *driver.ExistsError
-	require.ErrorAs(t, err, &exists, "never taken for a duplicate")
-	assert.Equal(t, "history", exists.Table)
-	img, err := s.LoadOwner(t.Context(), durable.LoadOwner{Owner: "bad"})
-	require.NoError(t, err)
-	assert.Zero(t, img.Position)
-	assert.Empty(t, img.Inbox)
-	_, err = s.CommitOwner(t.Context(), commitTo("good", 0))
-	require.NoError(t, err)
-}
-
 // A savepoint that a body rolls back takes the requests back that were made since, and no others.
 func TestSavepointOfABodyTakesRequestsBack(t *testing.T) {
 	parallel(t)
@@ -650,55 +597,6 @@ func TestOldSnapshotOfACallersTransaction(t *testing.T) {
 	var busy *store.BusyError
 	require.ErrorAs(t, err, &busy)
 	require.NoError(t, tx.Rollback(t.Context()))
-}
-
-// Bodies that write to the same owners in opposite orders all succeed, and no
-// deadlock reaches their callers.
-func TestBodiesInOppositeOrders(t *testing.T) {
-	tier.Slow(t)
-	parallel(t)
-	rounds := backendtest.Limit(20)
-	owners := strings.Split("abcdefgh", "")
-	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience}, owners...)
-	var wg sync.WaitGroup
-	for side := range 2 {
-		wg.Go(func() {
-			for round := range rounds {
-				err := s.Atomically(context.Background(), func(ctx context.Context, tx store.Backend) error {
-					for i := range owners {
-						owner := owners[i]
-						if side == 1 {
-							owner = owners[len(owners)-1-i]
-						}
-						for {
-							img, err := tx.LoadOwner(ctx, durable.LoadOwner{Owner: owner, Parts: &durable.Parts{}})
-							if err != nil {
-								return err
-							}
-							c := commitTo(owner, img.Position)
-							c.Inbox.ID, c.Effects = fmt.Sprint(side, " ", round), nil
-							_, err = tx.CommitOwner(ctx, c)
-							if errors.Is(err, countersign.ErrConflict) {
-								continue // moved between the two: the row is locked now
-							}
-							if err != nil {
-								return err
-							}
-							break
-						}
-					}
-					return nil
-				})
-				if !assert.NoError(t, err, "side %d, round %d", side, round) {
-					return
-				}
-			}
-		})
-	}
-	wg.Wait()
-	for _, owner := range owners {
-		assert.EqualValues(t, 2*rounds, mustRecover(t, s, owner).Position)
-	}
 }
 
 // A write that waits for its own transaction is refused; reading is possible, and

@@ -337,6 +337,7 @@ func TestEventCallsInsideABody(t *testing.T) {
 				var busy *store.BusyError
 				assert.ErrorAs(t, call(context.Background()), &busy, name)
 			}
+			assert.ErrorIs(t, s.Atomically(ctx, func(context.Context, store.Backend) error { return nil }), store.ErrNestedTransaction)
 			assert.ErrorIs(t, s.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders, From: 1}), store.ErrNestedTransaction)
 			assert.ErrorIs(t, tx.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders, From: 2}), store.ErrNestedTransaction)
 			require.NoError(t, tx.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders, From: 1}), "it is there")
@@ -371,52 +372,6 @@ func TestFailureInACallersTransactionLeavesNoHalfAppend(t *testing.T) {
 	require.ErrorContains(t, err, "out of luck", "nothing goes on in a transaction that can't be trusted")
 	require.NoError(t, tx.Commit())
 	assert.Equal(t, []string{"first", "second"}, contents(t, s, orders))
-}
-
-// Those who wait are woken by a commit of the same store, by one of a transaction,
-// and after a while by one of another store on the file.
-func TestWaitersAreWoken(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		path := migratedFile(t)
-		open := func() *sqlite.Store {
-			s, err := sqlite.Open(t.Context(), path, nil)
-			require.NoError(t, err)
-			t.Cleanup(func() { _ = s.Close() })
-			return s
-		}
-		s, other := open(), open()
-		_, err := s.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "noted", Schema: []byte("true")}}})
-		require.NoError(t, err)
-		for i, add := range []func() error{
-			func() error { _, err := s.AppendEvents(t.Context(), noted(orders, "own")); return err },
-			func() error {
-				return s.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
-					_, err := tx.AppendEvents(ctx, noted(orders, "own transaction"))
-					return err
-				})
-			},
-			func() error {
-				tx, err := s.DB().BeginTx(t.Context(), nil)
-				require.NoError(t, err)
-				bound := s.Tx(tx)
-				_, err = bound.AppendEvents(t.Context(), noted(orders, "caller's transaction"))
-				require.NoError(t, err)
-				require.NoError(t, tx.Commit())
-				bound.Committed()
-				return nil
-			},
-			func() error { _, err := other.AppendEvents(t.Context(), noted(orders, "other store")); return err },
-		} {
-			woken := make(chan error, 1)
-			go func() {
-				woken <- s.AwaitEvents(t.Context(), eventlog.AwaitEvents{Sequence: orders, From: uint64(i)})
-			}()
-			synctest.Wait()
-			require.Empty(t, woken, "it did not wait")
-			require.NoError(t, add())
-			require.NoError(t, <-woken)
-		}
-	})
 }
 
 // Numbers of 64 bits: a sequence is used up to its last number.

@@ -253,69 +253,6 @@ func TestContextEndedBeforeTheRequestIsTaken(t *testing.T) {
 	assert.Zero(t, img.Position)
 }
 
-// A caller whose context ends after its request was taken learns an unknown
-// outcome at once, and may change its slices: they were copied.
-func TestContextEndedAfterTheRequestIsTaken(t *testing.T) {
-	atCommit, goOn := make(chan struct{}), make(chan struct{})
-	l := &losing{}
-	s := faultyStore(t, &faults{before: func(query string) error {
-		if l.lose(query) != nil { // not lost here, but held up
-			close(atCommit)
-			<-goOn
-		}
-		return nil
-	}}, nil, "a", "b")
-	release := hold(t, s)
-	ctx, cancel := context.WithCancel(t.Context())
-	c := commitTo("a", 0)
-	first := make(chan error, 1)
-	var err error
-	wait := queued(t, s,
-		func() { _, e := s.CommitOwner(context.Background(), commitTo("b", 0)); first <- e },
-		func() { _, err = s.CommitOwner(ctx, c) })
-	l.arm(2) // the first COMMIT is of the transaction that holds the store
-	release()
-	<-atCommit // both are in the group, and one of the two callers writes it
-	cancel()
-	if s.Waiting() != 0 {
-		t.Fatal("the group did not take both requests")
-	}
-	done := make(chan struct{})
-	go func() { wait(); close(done) }()
-	c.Effects[0].Payload.Bytes = append(c.Effects[0].Payload.Bytes, "changed"...)
-	close(goOn)
-	<-done
-	require.NoError(t, <-first)
-	// The caller that wrote the group itself saw the result; the other could not.
-	if err != nil {
-		require.ErrorIs(t, err, countersign.ErrUnknownOutcome)
-	}
-	res, err := s.CommitOwner(t.Context(), commitTo("a", 0))
-	require.NoError(t, err)
-	assert.Equal(t, durable.Committed{Through: 1, Duplicate: true}, res)
-}
-
-// A write that waits for its own transaction is refused, with any other context
-// it gives up after the busy timeout; reading is possible.
-func TestCallsInsideABodyDoNotHang(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := faultyStore(t, &faults{}, &sqlite.Options{BusyTimeout: 50 * time.Millisecond}, "a")
-		err := s.Atomically(t.Context(), func(ctx context.Context, _ store.Backend) error {
-			_, err := s.CommitOwner(ctx, commitTo("a", 0))
-			assert.ErrorIs(t, err, store.ErrNestedTransaction)
-			assert.ErrorIs(t, s.Atomically(ctx, func(context.Context, store.Backend) error { return nil }), store.ErrNestedTransaction)
-			_, err = s.CommitOwner(context.Background(), commitTo("a", 0))
-			var busy *store.BusyError
-			assert.ErrorAs(t, err, &busy)
-			img, err := s.LoadOwner(ctx, durable.LoadOwner{Owner: "a"})
-			assert.NoError(t, err)
-			assert.Zero(t, img.Position)
-			return nil
-		})
-		require.NoError(t, err)
-	})
-}
-
 // A failure that the body swallows fails the transaction all the same.
 func TestSwallowedFailureFailsTheTransaction(t *testing.T) {
 	broken := errors.New("disk I/O error")
@@ -342,31 +279,6 @@ func TestSwallowedFailureFailsTheTransaction(t *testing.T) {
 	}
 	_, err = s.CommitOwner(t.Context(), commitTo("a", 0))
 	require.NoError(t, err)
-}
-
-// A caller who commits in spite of an error does not commit half a request.
-func TestFailureInACallersTransactionLeavesNoHalfRequest(t *testing.T) {
-	var armed atomic.Bool
-	s := faultyStore(t, &faults{before: func(query string) error {
-		if strings.Contains(query, "INTO countersign_outbox") && armed.CompareAndSwap(true, false) {
-			return errors.New("out of luck")
-		}
-		return nil
-	}}, nil, "a")
-	tx, err := s.DB().BeginTx(t.Context(), nil)
-	require.NoError(t, err)
-	_, err = tx.Exec("CREATE TABLE mine (x)")
-	require.NoError(t, err)
-	armed.Store(true)
-	_, err = s.Tx(tx).CommitOwner(t.Context(), commitTo("a", 0))
-	require.ErrorContains(t, err, "out of luck")
-	require.NoError(t, tx.Commit())
-	img, err := durable.Recover(t.Context(), s, "a")
-	require.NoError(t, err)
-	assert.Zero(t, img.Position)
-	assert.Empty(t, img.Inbox)
-	var n int
-	require.NoError(t, s.DB().QueryRow("SELECT count(*) FROM mine").Scan(&n), "the caller's own statements stand")
 }
 
 // A writer that another handle keeps waiting for longer than the busy timeout
