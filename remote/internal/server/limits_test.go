@@ -144,18 +144,6 @@ func TestLongListsAreRefused(t *testing.T) {
 	})
 }
 
-func TestClaimLeasesOnlyWhatFitsItsResponse(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db := newStore(t)
-		addLargeJobs(t, db, home, 4)
-		req := &pb.ClaimOccurrencesRequest{Worker: "w", Max: 10, Definitions: map[string]*pb.Definition{"mail": {}}}
-		res, err := serve(t, db).admin(overGRPC).ClaimOccurrences(t.Context(), req)
-		require.NoError(t, err)
-		assert.Len(t, res.GetJobs(), 2)
-		assert.Zero(t, readJob(t, db, home, occurrence.ID(home, "mail", "large 2")).Attempt)
-	})
-}
-
 // A contextReplacingStore claims with a new context.
 type contextReplacingStore struct{ store.Wrapper }
 

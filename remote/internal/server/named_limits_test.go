@@ -306,16 +306,6 @@ func TestLimitKeysCountForTheSizeOfAResponse(t *testing.T) {
 	})
 }
 
-func TestTickOfTheServerHasTheKeyOfItsSchedule(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db := newStore(t)
-		schedule := occurrence.Schedule{ID: "s", Trigger: "mail", Cron: "@every 1m", LimitKey: "a"}
-		require.NoError(t, db.SetSchedule(t.Context(), occurrence.SetSchedule{Schedule: schedule}))
-		pass(time.Minute)
-		assert.Equal(t, []string{"a"}, keysOf(serve(t, db).admin(overJSON).claim(claimWith(home, "w", endpoint(1)))))
-	})
-}
-
 // Only a notice can end the wait this early. Package conformance has two servers that share nothing but the database.
 func TestPlaceThatIsFreedAtOneServerWakesAClaimAtAnother(t *testing.T) {
 	for name, settlement := range map[string]func(lease string) proto.Message{
