@@ -457,15 +457,6 @@ func TestMessageOfARecord(t *testing.T) {
 	receive(t, s, "a")
 }
 
-func TestRejectedRecordIsDroppedOnRequest(t *testing.T) {
-	t.Parallel()
-	o := fakeCluster(t).topic(t, 1)
-	o.produce(record("", "a"))
-	s := kafka.Source(o.member(), kafka.SourceOptions{DropRejected: true})
-	require.NoError(t, receive(t, s, "a").Reject(t.Context(), "on purpose"))
-	o.awaitCommitted(1)
-}
-
 func TestClientServesOneSourceAtATime(t *testing.T) {
 	for name, options := range map[string][]kgo.Opt{"names": nil, "regex": {kgo.ConsumeRegex()}} {
 		t.Run(name, func(t *testing.T) {

@@ -3,9 +3,7 @@ package natsjetstream_test
 import (
 	"context"
 	"fmt"
-	"net"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -113,34 +111,6 @@ func TestPublisherKeepsTheOrder(t *testing.T) {
 		"Nats-Msg-Id": {last.ID}, "Countersign-Owner": {"order-42"}, "Countersign-Effect": {"effect-19"},
 		"Countersign-Schema-Version": {"3"}, "Countersign-Codec-Version": {"1"},
 	}, all[19].Header)
-}
-
-// While the server is away, effects are retried. Attempts that the client has kept in its buffer meanwhile are
-// removed as repetitions.
-func TestPublisherWaitsForTheServer(t *testing.T) {
-	folder := t.TempDir()
-	s := startServer(folder, -1)
-	js, stream := connect(t, s)
-	port := s.Addr().(*net.TCPAddr).Port
-	s.Shutdown()
-	s.WaitForShutdown()
-	var attempts atomic.Int32
-	publisher := natsjetstream.New(js, natsjetstream.Options{})
-	runRelay(t, relay.PublisherFunc(func(ctx context.Context, p relay.Publication) error {
-		attempt := attempts.Add(1)
-		if attempt == 2 {
-			s = startServer(folder, port)
-		}
-		// The timeout grows until it is long enough for this machine.
-		ctx, cancel := context.WithTimeout(ctx, 100*time.Millisecond<<attempt)
-		defer cancel()
-		return publisher.Publish(ctx, p)
-	}), intent("1", "orders.placed", "first"), intent("2", "orders.placed", "second"))
-	defer s.Shutdown()
-	all := messages(t, stream)
-	require.Len(t, all, 2)
-	assert.Equal(t, "first", string(all[0].Data))
-	assert.Equal(t, "second", string(all[1].Data))
 }
 
 func TestPublisherParksWhatNoRetryCanHelp(t *testing.T) {

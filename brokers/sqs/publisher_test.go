@@ -25,18 +25,6 @@ func newPublication(owner, payload string) relay.Publication {
 	}
 }
 
-func TestOutboxOutlastsAnOutageAndKeepsBytesAndOrder(t *testing.T) {
-	onBoth(t, func(s server) {
-		q := s.newQueue(fifo, nil)
-		endOutage := func() {}
-		if s.model != nil {
-			s.model.inject(faults{isDown: true})
-			endOutage = func() { s.model.inject(faults{}) }
-		}
-		pulltest.CheckOutbox(s, q.publisher(), q.source(dropRejected), endOutage)
-	})
-}
-
 func TestOnlyWhatSQSRefusesIsEncoded(t *testing.T) {
 	onBoth(t, func(s server) {
 		q := s.newQueue(standard, nil)

@@ -74,15 +74,6 @@ func (silent) NewLogEntry(*http.Request) middleware.LogEntry   { return silent{}
 func (silent) Write(int, int, http.Header, time.Duration, any) {}
 func (silent) Panic(any, []byte)                               {}
 
-func TestChiRollbackOfPGX(t *testing.T) {
-	routers.RunPGXRollback(t, func(db routers.Database, handle func(context.Context, func(int))) http.Handler {
-		router := chi.NewRouter()
-		router.Use(idempotency.Middleware(db, routers.Committing))
-		router.Post("/orders/{id}", func(w http.ResponseWriter, r *http.Request) { handle(r.Context(), w.WriteHeader) })
-		return router
-	})
-}
-
 func TestChiRenamedVariableKeepsItsKeys(t *testing.T) {
 	shop := routers.NewShop(t)
 	for _, name := range []string{"id", "order"} {

@@ -23,6 +23,8 @@ var (
 	errSoldOut = flow.NewError("sold out")
 )
 
+type reservation struct{ ID int }
+
 // A flowShop runs a flow that fails to reserve one item, reserves another, and waits for a signal.
 type flowShop struct {
 	t      *testing.T
