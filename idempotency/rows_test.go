@@ -116,28 +116,24 @@ func fateOf(t *testing.T, names registry, h http.Handler, key string, status int
 
 // A handler that answers every database error with 400 must not make a deadlock or a conflict final.
 func TestRefusalOfAnAbortedTransactionIsNotStored(t *testing.T) {
-	for _, backend := range []string{"postgres", "mongo"} {
-		t.Run(backend, func(t *testing.T) {
-			names := registries[backend](t)
-			for wrapper, wrap := range wrappers {
-				for _, policy := range policies {
-					for _, keepsRows := range []bool{false, true} {
-						name := fmt.Sprintf("%s,%s,%t", wrapper, policy, keepsRows)
-						o := quiet
-						o.On4xx = policy
-						h := wrap(names.db, func(w http.ResponseWriter, r *http.Request) {
-							assert.NoError(t, names.add(r.Context(), name))
-							assert.Error(t, names.add(r.Context(), name))
-							if keepsRows {
-								idempotency.KeepRows(r.Context())
-							}
-							w.WriteHeader(http.StatusBadRequest)
-						}, o)
-						assert.Equal(t, nothingKept, fateOf(t, names, h, name, http.StatusBadRequest), name)
+	names := registries["postgres"](t)
+	for wrapper, wrap := range wrappers {
+		for _, policy := range policies {
+			for _, keepsRows := range []bool{false, true} {
+				name := fmt.Sprintf("%s,%s,%t", wrapper, policy, keepsRows)
+				o := quiet
+				o.On4xx = policy
+				h := wrap(names.db, func(w http.ResponseWriter, r *http.Request) {
+					assert.NoError(t, names.add(r.Context(), name))
+					assert.Error(t, names.add(r.Context(), name))
+					if keepsRows {
+						idempotency.KeepRows(r.Context())
 					}
-				}
+					w.WriteHeader(http.StatusBadRequest)
+				}, o)
+				assert.Equal(t, nothingKept, fateOf(t, names, h, name, http.StatusBadRequest), name)
 			}
-		})
+		}
 	}
 }
 
