@@ -144,7 +144,8 @@ type RecordsWithoutSubject = model.RecordsWithoutSubject
 //
 // Any other job with a unique key stores who has asked for it, and so does one that a projection enqueues for the
 // subject's owner. Others may share such a job, so the erasure never cancels it. It waits for the job and then erases
-// it, if that is no flow, is under a week old, and is due within that week. Otherwise the job is in LeftAlone.
+// it, if that is no flow, is under a week old, and is due within that week. Otherwise the job is in LeftAlone, but the
+// erasure first waits for a flow that is cancelled or being undone.
 //
 // To erase only what a dry run has shown, pass its Seen in d. If records have come or gone since, nothing is erased,
 // and the error is a [*ChangedError]. A job's retry or progress is no change, but an owner's commit is.

@@ -168,6 +168,25 @@ func TestErasureEndsTheParentOfAChildThatIsBeingUndone(t *testing.T) {
 	assert.True(t, s.erase(t.Context(), "ada").IsComplete)
 }
 
+func TestErasureWaitsForTheUndosOfASharedFlow(t *testing.T) {
+	s := newSubjectShop(t)
+	order := s.defineOrder("order", flow.Options{}, chargeWith(s.refund))
+	ref, err := order.Start(s.ofAda, s.db, 1, &occurrence.RecordOptions{UniqueKey: "cart-7"})
+	require.NoError(t, err)
+	s.workAfter(0)
+	require.NoError(t, ref.Cancel(t.Context(), s.db, ""))
+
+	undoing := s.erase(t.Context(), "ada")
+
+	require.Len(t, undoing.Remains, 1)
+	assert.Contains(t, undoing.Remains[0].Obstacle, "cancel -without-undo")
+	assert.Empty(t, undoing.LeftAlone)
+	assert.Equal(t, []string{"refund"}, s.workAfter(0))
+	undone := s.erase(t.Context(), "ada")
+	assert.True(t, undone.IsComplete)
+	assert.Len(t, undone.LeftAlone, 1)
+}
+
 func TestErasuresNameTheFlowsThatTheyDoNotUndo(t *testing.T) {
 	acme := countersign.Namespace{EventStore: "default", Name: "acme"}
 	for name, erase := range map[string]func(s *subjectShop, d ops.Decision) ([]ops.FlowNotUndone, []string, error){

@@ -61,12 +61,17 @@ func hasForeignAsker(l inspect.Labelled) bool {
 }
 
 // leaveShared lists the shared jobs that the erasure does not take, and returns the other records. A flow stands for
-// its children.
-func (r *subjectRun) leaveShared(labelled []inspect.Labelled, roots map[countersign.Subject]countersign.Subject, now time.Time) []inspect.Labelled {
+// its children. A shared flow is awaited while it is being undone, because its undos can need the person's owners.
+func (r *subjectRun) leaveShared(
+	labelled []inspect.Labelled, roots map[countersign.Subject]countersign.Subject, isUndoing map[countersign.Subject]bool, now time.Time,
+) []inspect.Labelled {
 	isListed := map[countersign.Subject]bool{} // by the roots of families
 	return slices.DeleteFunc(labelled, func(l inspect.Labelled) bool {
 		if l.Kind != inspect.LabelledJob || l.Record == "" || !datasubject.IsAsker(l.Subject) || takesShared(l.Job, now) {
 			return false
+		}
+		if isUndoing[l.Record] {
+			return l.Job.HasEnded
 		}
 		if !l.Job.IsPruned && !isListed[roots[l.Record]] {
 			isListed[roots[l.Record]] = true
