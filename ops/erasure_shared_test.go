@@ -170,3 +170,33 @@ func TestJobWithAUniqueKeyCanEraseItsAsker(t *testing.T) {
 	s.record(s.ofAda, "delete the account", occurrence.RecordOptions{UniqueKey: "7"})
 	assert.Len(t, s.workAfter(0), 1)
 }
+
+func TestTwoSharedJobsThatEraseTheirAskerDoNotWaitForEachOther(t *testing.T) {
+	signed := ops.Decision{Operator: "ann", Reason: "left"}
+	for name, erase := range map[string]func(ctx context.Context, db *memory.Store) (bool, error){
+		"person": func(ctx context.Context, db *memory.Store) (bool, error) {
+			outcome, err := ops.EraseDataSubject(ctx, db, signed, "ada", nil)
+			return outcome.IsComplete, err
+		},
+		"tenant": func(ctx context.Context, db *memory.Store) (bool, error) {
+			outcome, err := ops.EraseTenant(ctx, db, signed, adasHotel, nil)
+			return outcome.IsComplete, err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSubjectShop(t)
+			s.then = func(ctx context.Context, payload string) error {
+				isComplete, err := erase(ctx, s.db)
+				assert.True(t, isComplete, payload)
+				return err
+			}
+			ctx := countersign.WithTenant(s.ofAda, adasHotel)
+			s.record(ctx, "first click", occurrence.RecordOptions{UniqueKey: "1"})
+			s.record(ctx, "second click", occurrence.RecordOptions{UniqueKey: "2", Delay: time.Minute})
+
+			assert.Equal(t, []string{"first click"}, s.workAfter(0))
+			assert.Equal(t, []string{"second click"}, s.workAfter(time.Minute))
+			assert.Equal(t, []string{`"second click"`}, s.payloads())
+		})
+	}
+}
