@@ -28,8 +28,8 @@ export interface NewJobOptions {
   dataSubject?: string | undefined;
   /**
    * Ids that follow the work, such as a request id, with 256 bytes in all. One that does not fit is left out, with a
-   * process warning. In a handler, they are added to those of its job, and an empty value removes one. A job that drops
-   * its handler's data subject because of a `uniqueKey` inherits none.
+   * process warning. In a handler, they are added to those of its job, and an empty value removes one. A job with a
+   * `uniqueKey` inherits none if an erasure could leave that job alone.
    */
   meta?: Meta | undefined;
   tenant?: string | undefined;

@@ -59,8 +59,8 @@ class JobOptions(TypedDict, total=False):
     meta: Meta | None
     """Ids that follow the work, such as a request id, with 256 bytes in all. One that does not fit is left out, with a warning.
 
-    In a handler, they are added to those of its job, and an empty value removes one. A job that drops its handler's data
-    subject because of a `unique_key` inherits none.
+    In a handler, they are added to those of its job, and an empty value removes one. A job with a `unique_key` inherits
+    none if an erasure could leave that job alone.
     """
     tenant: Key
     event_store: str | None
