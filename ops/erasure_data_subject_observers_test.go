@@ -49,11 +49,11 @@ func TestErasureWaitsForTheJobsOfAnObserverAndThenErasesThem(t *testing.T) {
 	assert.Equal(t, ops.DataSubjectRecords{Jobs: 1, UnfinishedJobs: 1}, outcome.Erased)
 	assert.Equal(t, preview.Erased, outcome.Erased)
 	assert.False(t, outcome.IsComplete)
-	assert.Len(t, outcome.Remains, 1)
+	assert.Len(t, outcome.Remains, 2)
 	assert.ElementsMatch(t, []string{"clean-up", "unique"}, s.workAfter(0))
 
 	outcome = s.erase(t.Context(), "ada")
-	assert.Equal(t, ops.DataSubjectRecords{Jobs: 1}, outcome.Erased)
+	assert.Equal(t, ops.DataSubjectRecords{Jobs: 2}, outcome.Erased)
 	assert.False(t, outcome.IsComplete)
 	assert.Equal(t, []string{"follow-up"}, s.workAfter(inAWeek.Delay))
 
