@@ -72,9 +72,6 @@ func openThrough(ctx context.Context, address string, o storetest.OpenOptions) (
 
 // The suite runs the cases that apply to the store, and its summary says what they have proved.
 func TestConformanceOnSQLite(t *testing.T) {
-	if os.Getenv(serverVariable) != "" && !isThorough { // the suite then runs on Postgres, with the same statements
-		t.Skip("rare: make thorough runs it")
-	}
 	storetest.Run(t, storetest.Harness{
 		New: func(t storetest.T) storetest.Opener {
 			address := newFile(t) // an empty database for each case
@@ -88,6 +85,9 @@ func TestConformanceOnSQLite(t *testing.T) {
 
 // With Wire, the suite also loses each message between the store and its server, such as the reply to a commit.
 func TestConformanceOnPostgres(t *testing.T) {
+	if !isThorough { // SQLite runs the same statements, and is much faster
+		t.Skip("rare: make thorough runs it")
+	}
 	newSchema := onPostgres(t)
 	storetest.Run(t, storetest.Harness{
 		New: func(t storetest.T) storetest.Opener {
@@ -100,7 +100,7 @@ func TestConformanceOnPostgres(t *testing.T) {
 			}
 		},
 		Lacks:  []rules.Feature{rules.NamedLimits, rules.GivingUp, rules.UniqueKeys},
-		Wire:   isThorough,
+		Wire:   true,
 		Rounds: 5,
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/serverenv"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -14,6 +15,7 @@ import (
 )
 
 func TestMonitorForgetsSessions(t *testing.T) {
+	tier.Slow(t)
 	m := newMonitor()
 	events := &event.CommandMonitor{Started: m.noteStarted, Succeeded: m.noteSucceeded, Failed: m.noteFailed}
 	client, err := mongo.Connect(options.Client().ApplyURI(serverenv.Mongo.Address(t)).SetMonitor(events))

@@ -50,6 +50,7 @@ func startMigration(t *testing.T, dsn string) (wait func() error) {
 
 // A step that locks a table later could wait for a transaction that has long been waiting for the step.
 func TestStepsTakeTheirLocksFirst(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := databaseAtStep(t, 1)
 	for _, step := range postgres.Migrations()[1:] {
@@ -75,6 +76,7 @@ func TestStepsTakeTheirLocksFirst(t *testing.T) {
 
 // Step 9 changes both tables. The transaction has one, and asks for the other while the migration waits.
 func TestMigrationYieldsToATransaction(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for _, order := range [][2]string{{"inbox", "outbox"}, {"outbox", "inbox"}} {
 		dsn := databaseAtStep(t, 8)
@@ -90,6 +92,7 @@ func TestMigrationYieldsToATransaction(t *testing.T) {
 
 // Autovacuum has this lock, and gives it up only for a session that has waited for deadlock_timeout.
 func TestMigrationOutwaitsVacuumWithoutBlockingWrites(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := databaseAtStep(t, 8)
 	vacuum := beginWith(t, dsn, "LOCK countersign.outbox IN SHARE UPDATE EXCLUSIVE MODE")
@@ -104,6 +107,7 @@ func TestMigrationOutwaitsVacuumWithoutBlockingWrites(t *testing.T) {
 }
 
 func TestBlockedMigrationNamesTheTableAndResumes(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := databaseAtStep(t, 7)
 	report := beginWith(t, dsn, "TABLE countersign.schedules") // step 12 changes it

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
@@ -18,6 +19,7 @@ func countVersions(t *testing.T, dsn string) (n int) {
 }
 
 func TestManyProcessesOpenAnUnversionedSchema(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	current := len(postgres.Migrations())
 	dsn := databaseAtStep(t, current)
@@ -39,6 +41,7 @@ func TestManyProcessesOpenAnUnversionedSchema(t *testing.T) {
 }
 
 func TestUnversionedSchemaIsRefused(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	steps := postgres.Migrations()
 	changesSchema := regexp.MustCompile(`(?m)^(CREATE|ALTER|DROP|DO) `)

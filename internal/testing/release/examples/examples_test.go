@@ -68,7 +68,7 @@ func testPackages(t *testing.T, dir, module string, folders, tests []string) {
 	args := []string{"test", "-mod=mod", "-count=1", "-vet=off", "-ldflags=-s", "-timeout=1h"}
 	args = append(args, "-run=^("+strings.Join(tests, "|")+")$")
 	if !tier.IsThorough() {
-		// The example in SQL runs the whole suite twice. CI runs the release's only on SQLite.
+		// The suite on the example in SQL is slow on Postgres.
 		args = append(args, "-skip=^TestConformanceOnPostgres$")
 	}
 	for _, folder := range folders {
