@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -125,6 +126,21 @@ func TestInterruptedErasureShowsNothingOfTheOwner(t *testing.T) {
 		})
 		assertErased(t, s, ownerTables...)
 	})
+}
+
+// A page also ends at a number of bytes, so a short page need not be the last one.
+func TestErasureInStepsGoesOnAfterAPageOfLargeRows(t *testing.T) {
+	t.Parallel()
+	s := anotherProcess(openEmpty(t, "memory"), engine.Options{MaxDeletes: 32})
+	for n := range 40 {
+		c := customerCommit(n, 1)
+		if n < 4 {
+			c.State.AppendEvents[0] = payloadOf(strings.Repeat("x", eventlog.MaxPageBytes/3))
+		}
+		require.NoError(t, errorOf(s.CommitOwner(t.Context(), c)))
+	}
+	require.NoError(t, errorOf(s.EraseOwner(t.Context(), eraseCustomer)))
+	assertErased(t, s, ownerTables...)
 }
 
 func TestInterruptedDropShowsNothingOfTheNamespace(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
@@ -57,10 +58,13 @@ func TestExportIsCheckedBeforeTheStoreIsClosed(t *testing.T) {
 	t.Parallel()
 	large := exportWithNotes(t, 600)
 	rows := large[:strings.LastIndex(large, `{"records"`)]
+	lines := slices.Collect(strings.Lines(large))
+	middle := len(lines) / 2
 	db := openEmpty(t, "memory")
 	s := engineOf(db)
 	before := exportOf(t, s)
 	for name, export := range map[string]string{
+		"with a lost line":   strings.Join(slices.Delete(lines, middle, middle+1), ""),
 		"cut off":            rows,
 		"of a later release": rows + `{"table":"later","row":{}}`,
 	} {
