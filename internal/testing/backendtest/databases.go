@@ -95,8 +95,8 @@ var outageCases = []string{
 	"wire/faults_at_random",
 }
 
-// RunConcurrentCases runs the cases that make test has besides the fixtures, and that CI repeats under the race
-// detector. The test must not be parallel, because one case counts the goroutines of the process.
+// RunConcurrentCases runs the cases that make test has besides the fixtures, and that make test-race repeats.
+// The test must not be parallel, because one case counts the goroutines of the process.
 func RunConcurrentCases(t *testing.T, h storetest.Harness) {
 	t.Helper()
 	RunCases(t, h, append([]string{"once/concurrent_deliveries_get_one_answer"}, concurrentGroups...)...)
