@@ -40,7 +40,7 @@ func TestRemoteJobsCarryAndInheritTheirDataSubjectAndTenant(t *testing.T) {
 		assert.Equal(t, 1, ofAda.Erased.Jobs)
 		ofAcme, err := ops.EraseTenant(t.Context(), w.db, byAnn, acme, nil)
 		require.NoError(t, err)
-		assert.Equal(t, 2, ofAcme.Found.Jobs)
+		assert.Equal(t, 3, ofAcme.Found.Jobs, "also the shared job, for which the tenant has asked")
 	})
 }
 
