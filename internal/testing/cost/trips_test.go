@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/testing/harness/reuse"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"
@@ -59,9 +60,13 @@ func (c *tripCounter) count() {
 	}
 }
 
+// onBothServers runs a test on Postgres, and under make thorough also on MongoDB, whose own tests count round trips too.
 func onBothServers(t *testing.T, test func(t *testing.T, newDeployment func(t *testing.T) deployment)) {
 	t.Run("postgres", func(t *testing.T) { test(t, deployOnPostgres) })
-	t.Run("mongo", func(t *testing.T) { test(t, deployOnMongo) })
+	t.Run("mongo", func(t *testing.T) {
+		tier.Thorough(t)
+		test(t, deployOnMongo)
+	})
 }
 
 // A countedConn counts its writes, because pgx makes one for each round trip.
