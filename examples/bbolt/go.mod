@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270109191738-39147e60f62f
+	github.com/countersign/countersign v0.0.0-20270110071606-248932ef6b73
 	go.etcd.io/bbolt v1.4.3
 )
 
