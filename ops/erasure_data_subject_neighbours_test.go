@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -111,6 +112,28 @@ func TestReplayKeepsAndNamesTheDataSubjectOfItsLetter(t *testing.T) {
 			assert.Zero(t, s.countRows("dead_letter_parts"))
 		})
 	}
+}
+
+// The first attempt fails before it knows its person, so only the answer leads to that attempt's error.
+func TestErasureOfAnAnswerTakesTheErrorsOfEarlierAttempts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSubjectShop(t)
+		message := once.Message{Handler: "billing", ID: "o1", Body: []byte("body"), PublishedAt: s.Now()}
+		source := &oneLetter{message: ack.Message{ID: "1", Key: message.ID, Payload: message.Body, PublishedAt: s.Now(), ReceiveCount: 1}}
+		ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+		defer stop()
+		fails := func(context.Context, *memory.Tx, ack.Message) (string, error) {
+			return "", errors.New("no card of Ada")
+		}
+		err := ack.Once(ctx, source, s.db, message.Handler, fails, ack.Options{Logger: slog.New(slog.DiscardHandler)})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		_, err = once.Do(s.ofAda, s.db, message, func(context.Context, *memory.Tx) (string, error) { return "paid", nil })
+		require.NoError(t, err)
+		require.Equal(t, 1, s.countRows("failed_attempts"))
+
+		assert.True(t, s.erase(t.Context(), "ada").IsComplete)
+		assert.Zero(t, s.countRows("failed_attempts"))
+	})
 }
 
 func TestDataSubjectOfAStepEndsWithIt(t *testing.T) {

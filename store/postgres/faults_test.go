@@ -185,6 +185,22 @@ func TestLostCommitReplyIsUnknown(t *testing.T) {
 	assert.Equal(t, durable.Committed{Through: 2, Duplicate: true}, res)
 }
 
+// A server that ends a session during COMMIT can have committed, for example while it waits for its standby.
+func TestSessionThatEndsDuringTheCommitHasAnUnknownOutcome(t *testing.T) {
+	parallel(t)
+	s := wired(t, &wire{}, "cache_statement", &postgres.Options{PollOnly: true}, "a")
+	err := s.InTx(t.Context(), func(ctx context.Context, tx *postgres.Tx) error {
+		_, err := tx.PGX.Exec(ctx, `CREATE TABLE doomed (n int);
+			CREATE FUNCTION end_session() RETURNS trigger LANGUAGE plpgsql
+				AS 'BEGIN PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(60); RETURN NULL; END';
+			CREATE CONSTRAINT TRIGGER at_commit AFTER INSERT ON doomed INITIALLY DEFERRED
+				FOR EACH ROW EXECUTE FUNCTION end_session();
+			INSERT INTO doomed VALUES (1)`)
+		return err
+	})
+	assert.ErrorIs(t, err, countersign.ErrUnknownOutcome)
+}
+
 // A connection that the server has ended since nobody used it is no more than a
 // retry inside.
 func TestSessionThatTheServerEndedForIdleness(t *testing.T) {
