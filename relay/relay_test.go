@@ -305,18 +305,24 @@ func TestTxRelayParksWhatPanics(t *testing.T) {
 
 // What is published is recorded later if the database has failed, as long as the lease is renewed.
 func TestRelayRecordsWhatItHasPublished(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db := memory.New()
-		commit(t, db, "a", 0, durable.Intent{ID: "1"})
-		var published receiver
-		failing := &failsOnce{Store: adapter.Of(db)}
-		run(t, relay.New(failing, relay.PublisherFunc(func(ctx context.Context, p relay.Publication) error {
-			time.Sleep(40 * time.Second) // longer than the first lease
-			return published.Publish(ctx, p)
-		}), relay.Options{Timeout: time.Minute}), func() bool { return len(outcomes(t, db, "a")) == 1 })
-		assert.Equal(t, []string{"1"}, published.ids("a"))
-		assert.True(t, failing.failed.Load())
-	})
+	for name, ids := range map[string][]string{"the settlement fails": {"1"}, "a renewal fails": {"1", "2"}} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				db := memory.New()
+				for message, id := range ids {
+					commit(t, db, "a", message, durable.Intent{ID: id})
+				}
+				var published receiver
+				failing := &failsOnce{Store: adapter.Of(db)}
+				run(t, relay.New(failing, relay.PublisherFunc(func(ctx context.Context, p relay.Publication) error {
+					time.Sleep(40 * time.Second) // longer than the first lease
+					return published.Publish(ctx, p)
+				}), relay.Options{Timeout: time.Minute}), func() bool { return len(outcomes(t, db, "a")) == len(ids) })
+				assert.Equal(t, ids, published.ids("a"))
+				assert.True(t, failing.failed.Load())
+			})
+		})
+	}
 }
 
 type failsOnce struct {
