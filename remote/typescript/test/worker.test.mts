@@ -258,9 +258,10 @@ describe("a worker", fewAtOnce, () => {
     const kind = newKind();
     const proxy = await startHttpProxy(t, url, () => undefined);
     const end = gate();
-    startWorker(t, { url: proxy.url, leaseMs: 6_000, timeoutMs: 1 }, kind, () => end.opened);
+    startWorker(t, { url: proxy.url, leaseMs: 3_000, timeoutMs: 1 }, kind, () => end.opened);
     const { id } = await client.record(kind, 1);
-    await eventually(() => proxy.count("RenewOccurrenceLease") > 4);
+    // Four renewals outlast the lease, and come well before the worker abandons the handler, ten seconds after its timeout.
+    await eventually(() => proxy.count("RenewOccurrenceLease") >= 4);
     end.open();
     assert.equal((await reaches(id, "completed")).attempt, 1);
   });
