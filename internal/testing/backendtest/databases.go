@@ -19,7 +19,6 @@ var databaseCases = []string{
 	// The user's rows, transactions and contexts.
 	"rows",
 	"once",
-	"handle",
 	"messages/commit_with_their_transaction",
 	"queues/follow_up_work_commits_with_its_transaction",
 	"evidence/evidence_commits_with_its_transaction",
@@ -52,6 +51,8 @@ var databaseCases = []string{
 // serverCases depend on Postgres and MongoDB. SQLite has one writer at a time, as memory has, and no limit on the size
 // of a message.
 var serverCases = []string{
+	"handle/calls_that_can_not_be_carried_out_leave_no_trace",
+
 	// The largest requests.
 	"values/largest_requests_are_accepted",
 	"flows/each_value_can_have_the_size_of_a_payload",
@@ -116,6 +117,8 @@ func RunDatabaseCases(t *testing.T, h storetest.Harness) {
 	names := slices.Clone(databaseCases)
 	if h.Wire {
 		names = append(names, serverCases...)
+	} else {
+		names = append(names, "handle") // on a server, its sweep of cancellations takes as long as all other cases
 	}
 	if tier.IsThorough() {
 		withOwnTest := append([]string{FixtureGroup, "wire", "kill"}, concurrentGroups...)

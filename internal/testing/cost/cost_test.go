@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/cost"
 	"github.com/countersign/countersign/internal/testing/harness/reuse"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/trigger"
@@ -92,6 +93,7 @@ func register(t *testing.T, schema string) error {
 func errorOf[T any](_ T, err error) error { return err }
 
 func TestCostOfSchemas(t *testing.T) {
+	tier.Thorough(t)
 	repeat := strings.Repeat
 	pattern := func(source string) string { return `{"pattern":` + strconv.Quote(source) + `}` }
 	var levels, optional, states []string
@@ -198,6 +200,7 @@ func storeWith(t *testing.T, schema string) *memory.Store {
 }
 
 func TestCostOfDocuments(t *testing.T) {
+	tier.Thorough(t)
 	const onlyStrings = `{"additionalProperties":{"$ref":"#"},"items":{"type":"string"}}`
 	name := func(n int) string { return `{"` + strings.Repeat("~", n) + `":` }
 	for title, c := range map[string]struct {
