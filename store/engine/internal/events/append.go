@@ -132,9 +132,9 @@ type appendRequest struct {
 	// unfinished.
 	indexIncomplete bool
 	// from is the number that the sequence's next event had before this transaction appended anything. It is reported
-	// in the error if the commit's outcome is unknown. Access it atomically, because a cancelled caller may read it
-	// while the transaction runs.
-	from uint64
+	// in the error if the commit's outcome is unknown. It is atomic, because a cancelled caller may read it while the
+	// transaction runs.
+	from atomic.Uint64
 }
 
 // Sequence returns the event sequence that the request appends to. It returns false if the request appends no events,
@@ -190,7 +190,7 @@ func (a *appendRequest) Bytes() int {
 // state, and to found, the records that detect duplicate requests.
 func (a *appendRequest) decide(found receiptrules.Found, s *eventrules.Slice, changed, now time.Time) {
 	if s != nil {
-		atomic.StoreUint64(&a.from, s.Stored())
+		a.from.Store(s.Stored())
 	}
 	switch {
 	case a.record != nil:
@@ -252,13 +252,13 @@ func (a *appendRequest) UnknownOutcome(err error) error {
 	if key, ok := a.Key(); ok {
 		return &receipt.UnknownOutcomeError{Key: key, Err: err}
 	}
-	return &eventlog.UnknownOutcomeError{Op: eventlog.OpAppend, Sequence: a.prepared.Append.Sequence, From: atomic.LoadUint64(&a.from), Err: err}
+	return &eventlog.UnknownOutcomeError{Op: eventlog.OpAppend, Sequence: a.prepared.Append.Sequence, From: a.from.Load(), Err: err}
 }
 
-// Clone returns a copy that shares no memory with the caller's request. The store may
-// still write the copy after the caller has returned.
+// Clone returns a copy of a request that has not run yet. The copy shares no memory with the caller's request, so the
+// store may still write it after the caller has returned.
 func (a *appendRequest) Clone() *appendRequest {
-	c := *a
+	c := &appendRequest{Ticket: a.Ticket, changed: a.changed}
 	if a.prepared != nil {
 		c.prepared = a.prepared.Clone()
 	}
@@ -274,7 +274,7 @@ func (a *appendRequest) Clone() *appendRequest {
 		record.Reasons = append([]string(nil), a.record.Reasons...)
 		c.record = &record
 	}
-	return &c
+	return c
 }
 
 func (a *appendRequest) namespace() countersign.Namespace {
