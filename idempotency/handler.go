@@ -23,6 +23,8 @@ import (
 //     client needs its key for the next URL.
 //   - nil, and a status from 400 to 499: every retry gets this response, and [Options].On4xx decides
 //     about the rows. [RowPolicy] has the exceptions.
+//   - nil, and 408, 425 or 429 ([Options].RetryStatuses): everything is rolled back, the client gets
+//     your response, and a retry runs handle again.
 //   - [once.Refuse]: the rows are rolled back. The refusal is stored, and every retry gets status
 //     409 with the error's text.
 //   - Any other error, a status of 500 or more, or a panic: everything is rolled back, and a retry
@@ -98,7 +100,6 @@ func newService[T once.Tx](db once.Database[T], o Options) *service[T] {
 //
 // It differs from Handler in these ways, too:
 //
-//   - 408, 425 and 429 are not final under [CommitRows] either.
 //   - The handlers see the response headers that outer middleware has set. Only their changes are stored.
 //   - They can call Flush, but nothing is sent before the commit.
 //   - If a route succeeds without using its transaction, a warning is logged once.
@@ -112,9 +113,6 @@ func newService[T once.Tx](db once.Database[T], o Options) *service[T] {
 // does if a route has it twice, or has it around a Handler, and if you pass it to adaptor.HTTPMiddleware of
 // Fiber. In Fiber, wrap an [http.Handler], and mount the result with adaptor.HTTPHandler.
 func Middleware[T once.Tx](db once.Database[T], o Options) func(http.Handler) http.Handler {
-	if o.RetryStatuses == nil {
-		o.RetryStatuses = defaultRetryStatuses
-	}
 	s := newService(db, o)
 	return func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.serveNext(w, r, next) })

@@ -39,7 +39,7 @@ type Options struct {
 
 	// RetryStatuses are the statuses from 400 to 499 that are not final, unless the handler calls [KeepRows]. The
 	// client gets the response, but it is not stored, the rows are rolled back, and a retry is handled anew. If it is
-	// nil, they are 408, 425 and 429, except that a Handler with [CommitRows] has none. Other numbers are ignored.
+	// nil, they are 408, 425 and 429. An empty slice makes every such status final. Other numbers are ignored.
 	RetryStatuses []int
 
 	// WriteProblem writes the errors of this package in your API's format, in place of application/problem+json.
@@ -97,7 +97,7 @@ func (o Options) withDefaults() Options {
 		o.MaxBodyBytes = 1 << 20
 	}
 	o.Compare = cmp.Or(o.Compare, CompareContent)
-	if o.RetryStatuses == nil && o.On4xx == RollBackRows {
+	if o.RetryStatuses == nil {
 		o.RetryStatuses = defaultRetryStatuses
 	}
 	o.RetryStatuses = slices.Clone(o.RetryStatuses)

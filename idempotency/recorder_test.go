@@ -20,7 +20,6 @@ func TestWriterOfMiddleware(t *testing.T) {
 
 func TestWriterOfHandler(t *testing.T) {
 	routers.RunWriter(t, func(db routers.Database, o idempotency.Options, handle http.HandlerFunc) http.Handler {
-		o.RetryStatuses = []int{http.StatusTooManyRequests}
 		return idempotency.Handler(db, func(w http.ResponseWriter, r *http.Request, _ once.Tx) error {
 			handle(w, r)
 			return nil

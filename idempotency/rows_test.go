@@ -47,23 +47,23 @@ func TestWhatA4xxKeeps(t *testing.T) {
 		status int
 		calls  calls
 		retry  []int
-		// The fates are those with RollBackRows, and with CommitRows in a Handler and in a Middleware.
-		rollingBack, handler, middleware fate
+		// The fates are those with RollBackRows and with CommitRows.
+		rollingBack, committing fate
 	}{
-		{402, nil, nil, responseKept, allKept, allKept},
-		{402, calls{keep}, nil, allKept, allKept, allKept},
-		{402, calls{rollBack}, nil, responseKept, responseKept, responseKept},
-		{402, calls{rollBack, keep}, nil, responseKept, responseKept, responseKept},
-		{402, calls{keep, rollBack}, nil, responseKept, responseKept, responseKept},
-		{408, nil, nil, nothingKept, allKept, nothingKept},
-		{425, nil, nil, nothingKept, allKept, nothingKept},
-		{429, nil, nil, nothingKept, allKept, nothingKept},
-		{429, calls{keep}, nil, allKept, allKept, allKept},
-		{429, calls{rollBack}, nil, nothingKept, responseKept, nothingKept},
-		{429, nil, []int{}, responseKept, allKept, allKept},
-		{423, nil, []int{423}, nothingKept, nothingKept, nothingKept},
-		{500, calls{keep}, nil, nothingKept, nothingKept, nothingKept},
-		{201, calls{keep}, nil, allKept, allKept, allKept},
+		{402, nil, nil, responseKept, allKept},
+		{402, calls{keep}, nil, allKept, allKept},
+		{402, calls{rollBack}, nil, responseKept, responseKept},
+		{402, calls{rollBack, keep}, nil, responseKept, responseKept},
+		{402, calls{keep, rollBack}, nil, responseKept, responseKept},
+		{408, nil, nil, nothingKept, nothingKept},
+		{425, nil, nil, nothingKept, nothingKept},
+		{429, nil, nil, nothingKept, nothingKept},
+		{429, calls{keep}, nil, allKept, allKept},
+		{429, calls{rollBack}, nil, nothingKept, nothingKept},
+		{429, nil, []int{}, responseKept, allKept},
+		{423, nil, []int{423}, nothingKept, nothingKept},
+		{500, calls{keep}, nil, nothingKept, nothingKept},
+		{201, calls{keep}, nil, allKept, allKept},
 	}
 	for backend, open := range registries {
 		t.Run(backend, func(t *testing.T) {
@@ -82,7 +82,7 @@ func TestWhatA4xxKeeps(t *testing.T) {
 							}
 							w.WriteHeader(c.status)
 						}, o)
-						want := map[string]fate{"Handler": c.handler, "Middleware": c.middleware}[wrapper]
+						want := c.committing
 						if policy == idempotency.RollBackRows {
 							want = c.rollingBack
 						}
@@ -91,6 +91,23 @@ func TestWhatA4xxKeeps(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// A response is replayed because it was stored, whatever the options say today.
+func TestStoredRetryStatusIsReplayed(t *testing.T) {
+	names := registries["sqlite"](t)
+	refuse := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTooManyRequests) }
+	for wrapper, wrap := range wrappers {
+		key := `"key of ` + wrapper + `"`
+		o := quiet
+		o.On4xx, o.RetryStatuses = idempotency.CommitRows, []int{}
+		post(wrap(names.db, refuse, o), key, "")
+
+		o.RetryStatuses = nil
+		retry := post(wrap(names.db, refuse, o), key, "")
+		assert.Equal(t, http.StatusTooManyRequests, retry.Code, wrapper)
+		assert.Equal(t, "true", retry.Header().Get(replayed), wrapper)
 	}
 }
 
