@@ -3,6 +3,7 @@ package postgres_test
 import (
 	"context"
 	"database/sql"
+	sqldriver "database/sql/driver"
 	"testing"
 	"time"
 
@@ -58,6 +59,61 @@ func TestOpenDBKeepsNoConnectionWhoseCallerHasLeft(t *testing.T) {
 	release()
 	backendtest.Await(t, "the connection's return", func() bool { return db.Stats().OpenConnections == 0 })
 	assert.Zero(t, pool.Stat().AcquiredConns())
+}
+
+func TestOpenDBEndsTheSessionOfADiscardedConnection(t *testing.T) {
+	parallel(t)
+	ctx, dsn := t.Context(), suiteDatabase(t, serverDSN(t))
+	other := callersPool(t, dsn)
+	db := postgres.OpenDB(callersPool(t, dsn))
+	defer db.Close()
+	ended, cancel := context.WithCancel(ctx)
+	cancel()
+	const lock = "SELECT pg_advisory_lock(1)"
+	for name, lockAndDiscard := range map[string]func(*sql.Conn) error{
+		"late unlock": func(conn *sql.Conn) error {
+			require.NoError(t, errorOf(conn.ExecContext(ctx, lock)))
+			return errorOf(conn.ExecContext(ended, "SELECT pg_advisory_unlock(1)"))
+		},
+		"late ping": func(conn *sql.Conn) error {
+			require.NoError(t, errorOf(conn.ExecContext(ctx, lock)))
+			return conn.PingContext(ended)
+		},
+		"raw": func(conn *sql.Conn) error {
+			return conn.Raw(func(c any) error {
+				assert.NoError(t, errorOf(c.(interface{ Conn() *pgx.Conn }).Conn().Exec(ctx, lock)))
+				return sqldriver.ErrBadConn
+			})
+		},
+	} {
+		conn, err := db.Conn(ctx)
+		require.NoError(t, err)
+		require.ErrorIs(t, lockAndDiscard(conn), sqldriver.ErrBadConn, name)
+		require.NoError(t, errorOf(other.Exec(ctx, "SET LOCAL lock_timeout = '20s'; SELECT pg_advisory_xact_lock(1)")), name)
+	}
+}
+
+// A driverConnector connects through the driver of a handle, as some logging wrappers do.
+type driverConnector struct{ *sql.DB }
+
+func (c driverConnector) Connect(context.Context) (sqldriver.Conn, error) { return c.Driver().Open("") }
+
+func (driverConnector) Close() error { return nil }
+
+func TestOpenDBKeepsTheSessionsThatAreNotDiscarded(t *testing.T) {
+	parallel(t)
+	pool := callersPool(t, setting(serverDSN(t), "pool_max_conns", "1"))
+	own := postgres.OpenDB(pool)
+	for _, db := range []*sql.DB{
+		withoutIdle(wrappingConnector{postgres.Connector(pool)}), withoutIdle(wrappingConnector{driverConnector{own}}), own,
+	} {
+		require.NoError(t, db.PingContext(t.Context()))
+		require.Error(t, errorOf(db.ExecContext(t.Context(), "SELECT 1 / 0")))
+		require.NoError(t, db.QueryRowContext(t.Context(), "SELECT 1").Scan(new(int)))
+		require.NoError(t, db.Close())
+	}
+	require.NoError(t, pool.Ping(t.Context()))
+	assert.EqualValues(t, 1, pool.Stat().NewConnsCount())
 }
 
 var allModes = []string{"cache_statement", "cache_describe", "describe_exec", "exec", "simple_protocol"}
