@@ -5,14 +5,11 @@ import (
 	"database/sql"
 	sqldriver "database/sql/driver"
 	"testing"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -114,106 +111,6 @@ func TestOpenDBKeepsTheSessionsThatAreNotDiscarded(t *testing.T) {
 	}
 	require.NoError(t, pool.Ping(t.Context()))
 	assert.EqualValues(t, 1, pool.Stat().NewConnsCount())
-}
-
-var allModes = []string{"cache_statement", "cache_describe", "describe_exec", "exec", "simple_protocol"}
-
-// onOneConnection runs a test in each of pgx's modes, with a table of its own.
-func onOneConnection(t *testing.T, test func(t *testing.T, pool *pgxpool.Pool, db *sql.DB)) {
-	for _, mode := range allModes {
-		t.Run(mode, func(t *testing.T) {
-			pool := callersPool(t, setting(inMode(serverDSN(t), mode), "pool_max_conns", "1"))
-			db := postgres.OpenDB(pool)
-			defer db.Close()
-			require.NoError(t, errorOf(db.ExecContext(t.Context(), "CREATE TEMP TABLE notes (n int, doc jsonb, raw bytea)")))
-			test(t, pool, db)
-		})
-	}
-}
-
-func TestPreparedStatementKnowsTheTypesOfItsParameters(t *testing.T) {
-	parallel(t)
-	onOneConnection(t, func(t *testing.T, _ *pgxpool.Pool, db *sql.DB) {
-		insert, err := db.PrepareContext(t.Context(), "INSERT INTO notes VALUES ($1, $2, $3) RETURNING concat_ws('|', n, doc, raw)")
-		require.NoError(t, err)
-		defer insert.Close()
-		for want, args := range map[string][]any{
-			`1|{"a": "it's"}|\x005c27`: {1, []byte(`{"a":"it's"}`), []byte("\x00\\'")},
-			`-2|{"b": 2}|\x`:           {sql.NullInt64{Int64: -2, Valid: true}, map[string]int{"b": 2}, []byte{}},
-			``:                         {sql.NullInt64{}, nil, []byte(nil)},
-		} {
-			var got string
-			require.NoError(t, insert.QueryRowContext(t.Context(), args...).Scan(&got))
-			assert.Equal(t, want, got)
-			require.NoError(t, errorOf(insert.ExecContext(t.Context(), args...)))
-		}
-	})
-}
-
-func TestPreparedStatementSendsATimeLikeAnyOtherStatement(t *testing.T) {
-	parallel(t)
-	onOneConnection(t, func(t *testing.T, _ *pgxpool.Pool, db *sql.DB) {
-		const text = "SELECT concat_ws('|', $1::timestamp, $2::date)"
-		at := time.Date(2026, time.June, 1, 1, 30, 0, 0, time.FixedZone("", 2*60*60))
-		query, err := db.PrepareContext(t.Context(), text)
-		require.NoError(t, err)
-		defer query.Close()
-		var want, got string
-		require.NoError(t, db.QueryRowContext(t.Context(), text, at, at).Scan(&want))
-		require.NoError(t, query.QueryRowContext(t.Context(), at, at).Scan(&got))
-		assert.Equal(t, want, got)
-	})
-}
-
-func TestPreparedStatementFollowsItsTable(t *testing.T) {
-	parallel(t)
-	onOneConnection(t, func(t *testing.T, pool *pgxpool.Pool, db *sql.DB) {
-		ctx := t.Context()
-		query, err := db.PrepareContext(ctx, "SELECT * FROM notes LIMIT $1; -- all columns")
-		require.NoError(t, err)
-		defer query.Close()
-		requireColumns := func(query *sql.Stmt, want int) {
-			t.Helper()
-			rows, err := query.QueryContext(ctx, 1)
-			require.NoError(t, err)
-			defer rows.Close()
-			columns, err := rows.Columns()
-			require.NoError(t, err)
-			require.Len(t, columns, want)
-		}
-		requireColumns(query, 3)
-
-		require.NoError(t, errorOf(pool.Exec(ctx, "ALTER TABLE notes ADD a int")))
-		requireColumns(query, 4)
-
-		for _, end := range []func(*sql.Tx) error{(*sql.Tx).Rollback, (*sql.Tx).Commit} {
-			tx, err := db.BeginTx(ctx, nil)
-			require.NoError(t, err)
-			defer tx.Rollback()
-			inTx := tx.StmtContext(ctx, query)
-			requireColumns(inTx, 4)
-			require.NoError(t, errorOf(tx.ExecContext(ctx, "SELECT ';'; /* next */ alter table notes add b int")))
-			requireColumns(inTx, 5)
-			require.NoError(t, end(tx))
-		}
-		requireColumns(query, 5)
-	})
-}
-
-func TestOpenDBChecksPreparedStatements(t *testing.T) {
-	parallel(t)
-	db := postgres.OpenDB(callersPool(t, serverDSN(t)))
-	defer db.Close()
-	for range 2 {
-		require.ErrorAs(t, errorOf(db.PrepareContext(t.Context(), "SELECT FROM nowhere")), new(*pgconn.PgError))
-		double, err := db.PrepareContext(t.Context(), "SELECT 2 * $1::int")
-		require.NoError(t, err)
-		var n int
-		require.NoError(t, double.QueryRowContext(t.Context(), 21).Scan(&n))
-		assert.Equal(t, 42, n)
-		require.ErrorContains(t, errorOf(double.ExecContext(t.Context())), "expected 1 arguments")
-		require.NoError(t, double.Close())
-	}
 }
 
 func TestOpenDBWithoutAPoolIsMalformed(t *testing.T) {

@@ -116,6 +116,9 @@ func testRoundTripsOnSQL(t *testing.T, dsn string) {
 		assert.Equal(t, 3, count("prepared", func(ctx context.Context, tx *postgres.SQLTx) (int, error) {
 			return 0, errorOf(tx.SQL.StmtContext(ctx, prepared).ExecContext(ctx, 1)) //nolint:sqlclosecheck // with the transaction
 		}), "with a prepared statement")
+		assert.Equal(t, 4, count("described", func(ctx context.Context, tx *postgres.SQLTx) (int, error) {
+			return 0, errorOf(tx.SQL.StmtContext(ctx, prepared).ExecContext(ctx, 1.0)) //nolint:sqlclosecheck // with the transaction
+		}), "with an argument that needs its parameter's type")
 		jobs := 0
 		assert.Equal(t, 3, count("guarded", func(ctx context.Context, tx *postgres.SQLTx) (int, error) {
 			if _, err := tx.SQL.ExecContext(ctx, insertSale); err != nil {
