@@ -39,6 +39,8 @@ class Connection:
         parts = urllib3.util.parse_url(url)
         if parts.scheme not in ("http", "https") or not parts.host or parts.auth:
             raise ValueError("the URL must look like http://host:7411 or https://host/path, without credentials")
+        if token and not token.strip().isprintable():  # the HTTP client would quote it in the error of each call
+            raise ValueError("the token must be one line of printable characters")
         self.url = parts.url.rstrip("/")
         self._headers = {"authorization": f"Bearer {token.strip()}"} if token else {}
         self._version = pyqwest.HTTPVersion.HTTP2 if http2 else None

@@ -1,6 +1,10 @@
-"""Cuts the URL of each failed request down to its scheme and host, in the errors that a worker logs and stores.
+"""Removes the secrets of failed requests from the errors that a worker logs and stores.
 
-Any other part can be a token, as in a webhook's URL. The rule is that of Go's package errtext, and has two steps:
+Headers go wherever an HTTP client has quoted them. Any header can be a secret, so they are found by the client's words
+around them, and not by their names.
+
+A URL is cut down to its scheme and host. Any other part can be a token, as in a webhook's URL. The rule is that of
+Go's package errtext, and has two steps:
 
 1. Find the URLs of failed requests. They are in the attributes of an HTTP client's exception, and after the phrases of
    its message, which is all that is left if the application has copied the text into an error of its own.
@@ -37,21 +41,49 @@ _PHRASES = [
         # aiohttp
         r"\d, message=.{0,1000}?, url=(?:URL\()?" + _QUOTED,
         r"(?:Connection timeout to host|Can not write request body for) " + _BARE,
+        # the repr of aiohttp's errors
+        r"(?:RequestInfo\(url|, real_url|, proxy)=URL\(" + _QUOTED,
+        r"<ClientResponse\((\S+)\) \[",
+        r"<InvalidUrl\w*ClientError ([^\s>]+)",
+        r"NonHttpUrl\w*ClientError\((?:URL\()?" + _QUOTED,
         # urllib
         r"(?:unknown url type:|URL can\\*'t contain control characters\.) " + _QUOTED,
     )
 ]
 _LINK = re.compile(r"\b(?:http|ws)s?://" + _BARE)
 
+# _LITERAL matches the repr of a string or of bytes, also inside another repr, where its quotes have backslashes.
+_LITERAL = r"""b?(?P<quote>\\*['"]).*?(?:(?<!\\)(?P=quote)|$)"""
+# Each pair is the words of a client, which stay, and the secret after them. A secret can also end with its line, because
+# applications truncate texts.
+_HEADERS = [
+    re.compile(f"({words}){secret}", re.MULTILINE)
+    for words, secret in (
+        # requests. A number or None is no secret, and then the header's name helps.
+        (r"return character\(s\) in header value: ", _LITERAL),
+        (r"Header part (?=\(.*?\) from \()(?!\((?:[\d.-]+|None|True|False)\))", r".*?(?= must be of type str or bytes|$)"),
+        # httpx, urllib3 and urllib
+        (r"(?:Illegal|Invalid) header value (?=b)", _LITERAL),
+        # aiohttp
+        (r"Cannot serialize non-str key [\w(\[]*?", _LITERAL),
+        (r"<CIMultiDictProxy\((?!\))", r""".*?(?:['"](?=\)>)|$)"""),
+        (r", raw_headers=\((?=\(b)", r""".*?(?:['"]\),?(?=\), should_close=)|$)"""),
+        (r"proxy_auth=BasicAuth\(", r".*?(?=, encoding=|$)"),
+    )
+]
+
+_MAX_MEMBERS = 10  # of an exception group, in a stored error
+_MAX_GROUP_DEPTH = 4
+
 
 class RedactedError(Exception):
-    """Stands in a log record for an exception that names a request's URL. Its text is the redacted traceback."""
+    """Stands in a log record for an exception with a request's URL or headers. Its text is the redacted traceback."""
 
 
 def describe_error(error: BaseException) -> str:
     """Returns the text that is stored with a job."""
-    text = _redact("".join(traceback.format_exception_only(error)), error)
-    return text.strip()[:4096].encode(errors="backslashreplace").decode()
+    text = _redact(_format_with_members(error), error)
+    return text[:4096].encode(errors="backslashreplace").decode()
 
 
 def redact_record(record: logging.LogRecord) -> bool:
@@ -67,7 +99,22 @@ def redact_record(record: logging.LogRecord) -> bool:
     return True
 
 
+def _format_with_members(error: BaseException, depth: int = 0) -> str:
+    """Lists the members of an exception group, whose own text only counts them."""
+    text = "".join(traceback.format_exception_only(error)).strip()
+    if not isinstance(error, BaseExceptionGroup) or depth == _MAX_GROUP_DEPTH:
+        return text
+    members = (_format_with_members(member, depth + 1) for member in error.exceptions[:_MAX_MEMBERS])
+    return f"{text}: [{', '.join(members)}]"
+
+
 def _redact(text: str, error: BaseException) -> str:
+    for header in _HEADERS:
+        text = header.sub(r"\1[redacted]", text)
+    return _cut_urls(text, error)
+
+
+def _cut_urls(text: str, error: BaseException) -> str:
     urls = {url for part in _walk(error) for url in _find_urls(part)} | set(_find_urls_in(text))
     # One pass finds each URL as the client has written it, even if it is malformed or only a path.
     exact = sorted((url for url in urls if re.search(r"[/?@].", url)), key=len, reverse=True)
