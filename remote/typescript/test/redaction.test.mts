@@ -2,10 +2,11 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
-import { createServer } from "node:http";
-import type { AddressInfo } from "node:net";
+import { Agent, createServer } from "node:http";
+import { type AddressInfo, connect, type LookupFunction } from "node:net";
 import { after, describe, it, type TestContext } from "node:test";
 import { inspect } from "node:util";
+import { runInNewContext } from "node:vm";
 import axios from "axios";
 import { Discard, Never } from "countersign-client";
 import got from "got";
@@ -58,7 +59,7 @@ describe("the error of a handler", fewAtOnce, () => {
   for (const [name, get] of Object.entries(clients)) {
     it(`keeps only the origin of a request of ${name}`, async (t) => {
       const urls = ["hooks/", "hang-up/", "moved/", "page/", "it's a/", "?key="].map((path) => `${origin}/${path}${secret}`);
-      for (const address of [...urls, `/a b/${secret}`, `http://ann:${secret}@${host}`, `http://127.0.0.1:port/${secret}`]) {
+      for (const address of [...urls, `${origin}/hang-up/(${secret})`, `/a b/${secret}`, `http://ann:${secret}@${host}`, `http://127.0.0.1:port/${secret}`]) {
         assert((await fail(t, () => get(address))).logged instanceof Error);
       }
       const copyText = (error: unknown) => Promise.reject(new Error(`${String(error)}, see ${link}`));
@@ -78,6 +79,70 @@ describe("the error of a handler", fewAtOnce, () => {
         assert(stored.includes(`calling ${origin}: ${own}: `), stored);
       }
     }
+  });
+
+  it("loses the value of a header that a client refuses", async (t) => {
+    const value = `Basic "${secret}"\n${secret}`;
+    const ofFetch: unknown = await fetch(origin, { headers: { "X-Api-Key": value } }).catch((error: unknown) => error);
+    const ofNodeFetch2 = new TypeError(`${value} is not a legal HTTP header value`);
+    for (const error of [ofFetch, ofNodeFetch2]) {
+      assert(error instanceof Error);
+      assert.match((await fail(t, () => Promise.reject(error))).stored, /^TypeError: .*\[redacted\]"? is .* header value/);
+      for (const copy of [error.message, JSON.stringify(String(error))]) {
+        const { stored } = await fail(t, () => Promise.reject(new Error(`charging: ${copy}, see ${link}`, { cause: [error] })));
+        assert(stored.startsWith("Error: charging: ") && stored.includes(link), stored);
+      }
+    }
+    await fail(t, () => Promise.reject(new Error(String(ofFetch).slice(0, 80))));
+    await fail(t, () => got(origin, { headers: { authorization: value }, retry: { limit: 0 } }));
+    await fail(t, () => nodeFetch(origin, { headers: { authorization: value } }));
+  });
+
+  it("loses the request's options in the JSON of an error", async (t) => {
+    const options = { headers: { "X-Note": '"}}\\', ...headers } };
+    const address = `${origin}/hooks/${secret}`;
+    for (const get of [() => axios.get(address, { ...options, proxy: false }), () => got(address, options)]) {
+      const error: unknown = await get().catch((thrown: unknown) => thrown);
+      for (const json of [JSON.stringify([error, error]), JSON.stringify(error, null, 1)]) {
+        const { logged } = await fail(t, () => Promise.reject(new Error(json)));
+        assert(logged instanceof Error);
+        assert.match(JSON.stringify(JSON.parse(logged.message)), /"(config|options)":"\[redacted\]"/);
+      }
+    }
+  });
+
+  it("keeps the application's own words about headers", async (t) => {
+    const own = `"Price" is an invalid header value, Authorization: Bearer is missing, {"options":{"agent":"Ann"}}`;
+    assert.equal((await fail(t, () => Promise.reject(new Error(own)))).stored, `Error: ${own}`);
+  });
+
+  it("has the reasons why all addresses of a host have failed", async (t) => {
+    const stopped = createServer().listen(0, "127.0.0.1");
+    await once(stopped, "listening");
+    const { port } = stopped.address() as AddressInfo;
+    await once(stopped.close(), "close");
+    const addresses = [{ address: "127.0.0.1", family: 4 }, { address: "::ffff:127.0.0.1", family: 6 }];
+    const lookup: LookupFunction = (_name, _options, done) => done(null, addresses);
+    const agent = new Agent({ lookup });
+    const address = `http://down.test:${port}/${secret}`;
+    for (const get of [
+      () => once(connect({ host: "down.test", port, lookup }), "connect"),
+      () => axios.get(address, { httpAgent: agent, proxy: false }),
+      () => got(address, { agent: { http: agent }, retry: { limit: 0 } }),
+      () => nodeFetch(address, { agent }),
+    ]) {
+      assert.match((await fail(t, get)).stored, /ECONNREFUSED/);
+    }
+  });
+
+  it("has the members of an AggregateError, with their causes", async (t) => {
+    const address = `${origin}/hooks/${secret}`;
+    const wrap = (cause: unknown) => Promise.reject(new Error(`calling ${address}`, { cause }));
+    const { stored } = await fail(t, () => Promise.any([fetch(address).then(wrap), Promise.reject(new RangeError("late"))]));
+    assert.equal(stored, `AggregateError: All promises were rejected: [Error: calling ${origin}: { status: 403 }, RangeError: late]`);
+    const ofOtherRealm = runInNewContext("const all = new AggregateError([]); all.errors.push(all); all") as Error;
+    const nested = await fail(t, () => Promise.reject(ofOtherRealm));
+    assert.equal(nested.stored, `${"AggregateError: [".repeat(4)}AggregateError]]]]`);
   });
 
   it("is logged with its message, stack, causes and code, and nothing else", async (t) => {
@@ -107,7 +172,8 @@ describe("the error of a handler", fewAtOnce, () => {
     const wrap = async (cause: unknown) => (await fail(t, () => Promise.reject(new Error(`calling ${address}`, { cause })))).stored;
     const refused: unknown = await clients.axios(address).catch((error: unknown) => error);
     const answer = { status: 402, error: "declined", headers };
-    const reasons = `[${String(refused)}, { status: 402, error: 'declined' }, [Array]]`;
+    assert(refused instanceof Error);
+    const reasons = `[${String(refused)}: ${String(refused.cause)}, { status: 402, error: 'declined' }, [Array]]`;
     assert.equal(await wrap([refused, answer, Object.entries(headers)]), `Error: calling ${origin}: ${reasons}`);
   });
 });
