@@ -138,8 +138,11 @@ var requestURL = regexp.MustCompile(`\b` + operations + ` ("https?://(?:[^"\\]|\
 // quotedRequestURL is [requestURL] inside a text that was quoted again, as by %q or in JSON.
 var quotedRequestURL = regexp.MustCompile(`\b` + operations + ` \\+"(https?://[^\s"]*[^\s"\\])\\+": `)
 
+// punctuation can follow a URL in a sentence.
+const punctuation = `\.,:;')]>`
+
 // anyURL matches a URL in a sentence, without the punctuation that follows it.
-var anyURL = regexp.MustCompile(`https?://[^\s"]*[^\s"\\.,:;')\]>]`)
+var anyURL = regexp.MustCompile(`https?://[^\s"]*[^\s"` + regexp.QuoteMeta(punctuation) + `]`)
 
 // WithoutURLSecrets returns the text of an error, in which the URL of each [*url.Error] has only its scheme and host. Any other part
 // can be a token, and stored errors end up in backups. It does not panic if the error's methods do.
@@ -173,8 +176,12 @@ func withoutURLs(text string, origins map[string]string) string {
 	if len(origins) == 0 {
 		return text
 	}
+	asMatched := map[string]string{} // anyURL leaves out the end of a URL such as "https://host/key(1)"
+	for address, origin := range origins {
+		asMatched[strings.TrimRight(address, punctuation)] = origin
+	}
 	return anyURL.ReplaceAllStringFunc(text, func(address string) string {
-		if origin, isRequest := origins[address]; isRequest {
+		if origin, isRequest := asMatched[address]; isRequest {
 			return origin
 		}
 		return address

@@ -31,6 +31,7 @@ func TestURLsOfErrorsKeepOnlySchemeAndHost(t *testing.T) {
 		`Get "https://a": Propfind "https://b": EOF`: &url.Error{
 			Op: "Get", URL: "https://a/secret", Err: failed("Propfind", "https://b/secret"),
 		},
+		`calling https://chat): Post "https://chat": EOF`: fmt.Errorf("calling https://chat/(secret): %w", failed("Post", "https://chat/(secret)")),
 		"<nil>": (*url.Error)(nil),
 	} {
 		assert.Equal(t, want, errtext.WithoutURLSecrets(err))
