@@ -37,13 +37,25 @@ func ScheduleItem(scope countersign.Scope, s occurrence.ScheduleStatus) model.It
 	switch {
 	case s.LastError != "":
 		i.State = StateFailing
-		i.Note = "Its last tick could not be recorded. Set the schedule again with a payload that its job kind accepts."
+		i.Note = "Its last tick could not be recorded." + adviseOnTick(s.LastError)
 	case err != nil:
 		i.Note = "This program can't compute its ticks: " + err.Error()
 	case next.IsZero():
 		i.Note = "It never ticks."
 	}
 	return i
+}
+
+// adviseOnTick returns a space and the advice for the error of a schedule, of which only the text is stored. It returns
+// "" for errors that have their own advice, such as that of a clock that was set back.
+func adviseOnTick(lastError string) string {
+	switch {
+	case strings.HasPrefix(lastError, "countersign: "+cron.ZoneField):
+		return " A worker does not know its time zone. Import time/tzdata in that program, or install the zone data on its machine."
+	case strings.HasPrefix(lastError, "occurrence: the payload"):
+		return " Set the schedule again with a payload that its job kind accepts."
+	}
+	return ""
 }
 
 // How many runs of a schedule are looked for. A list shows only the last one that is found.
