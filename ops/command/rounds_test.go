@@ -68,6 +68,21 @@ func TestLargeValueComesFromTheInputAndIsShownOnRequest(t *testing.T) {
 	assert.Greater(t, len(s.run(0, "show -payload"+subject)), 1<<20)
 }
 
+func TestValueThatIsNotJSONGetsTheAdviceForItsMistake(t *testing.T) {
+	s, _, subject := newSubscriptions(t)
+	for value, advice := range map[string]string{
+		`gold`:             "a text needs its quotes",
+		`2030-01-31`:       "a text needs its quotes",
+		`"gold",`:          "remove the comma",
+		"7,\n":             "remove the comma",
+		`{"plan":"gold",}`: "extra comma",
+		` [1,]`:            "extra comma",
+	} {
+		s.input = value
+		assert.Contains(t, s.run(2, "signal -name plan -value - -reason phoned"+subject), advice, value)
+	}
+}
+
 func TestValueIsReadRightOrRefusedForItsEncoding(t *testing.T) {
 	const value = `"Königstraße"`
 	encode := func(e encoding.Encoding, text string) string {
