@@ -28,8 +28,8 @@ type Follower interface {
 // until neither has work. They leave it out while another runner holds it.
 //
 // An event that fails sets its source aside, as always, and blocks neither the jobs nor the other followers. If an
-// operator drops the follower or erases its tenant, the service logs that, and goes on without it. Only a new service
-// creates it again.
+// operator drops the follower or erases its tenant, the service logs that, and goes on without it. So it does after a
+// test has emptied the tables. To run it again, create a new follower and a new service.
 func (s *Service) Follow(f Follower) {
 	s.setUp("Follow", f == nil, func() {
 		name := fmt.Sprintf("follower %d%s", len(s.followers)+1, partOfFollow)

@@ -219,7 +219,16 @@ func TestNoCallCreatesADroppedObserverAgain(t *testing.T) {
 			assert.EqualValues(t, 1, delivered.Load())
 			_, err := db.ReadObserver(t.Context(), key)
 			assert.ErrorAs(t, err, new(*eventlog.UnknownObserverError))
-			log.requireOne(t, "an observer has ended")
+			log.requireOne(t, "an observer has ended", "tables were emptied", "a new observer and a new service")
+
+			renewed := app.New(db, app.Options{Keep: app.Forever, Logger: log.logger()})
+			renewed.Follow(newObserver(t, db, eventlog.ObserverOptions{Name: key.Name}, func(context.Context, eventlog.Delivery) error {
+				delivered.Add(1)
+				return nil
+			}))
+			require.NoError(t, place(t.Context(), db, "b"))
+			require.NoError(t, renewed.RunDue(t.Context()))
+			assert.Greater(t, delivered.Load(), int64(1))
 		})
 	}
 }
