@@ -69,5 +69,6 @@
 //   - a recursion that reaches the same JSON value along several paths. A recursive union is fine if a required
 //     property with const or a short enum tells its alternatives apart.
 //   - a pattern with a backreference.
+//   - more than 1 MiB, or more than 20,000 JSON values.
 //   - more paths, nested schemas or pattern instructions than internal/jsonschema/limits.go allows.
 package eventlog
