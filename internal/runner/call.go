@@ -72,6 +72,20 @@ func stoppedAfter(limit time.Duration, err error) error {
 // ErrStuck says that a handler is still running long after its context has ended.
 var ErrStuck = errtext.New("the handler did not return in time after its context had ended")
 
+// stuckError returns the [ErrStuck] of a handler that was called with ctx and a time limit. It names that limit, unless
+// the end of ctx has stopped the handler.
+func stuckError(ctx context.Context, limit time.Duration) error {
+	if ctx.Err() != nil {
+		return ErrStuck
+	}
+	return fmt.Errorf("%w: %s", ErrStuck, TimeoutAdvice(limit))
+}
+
+// TimeoutAdvice says what to do about a handler that was abandoned after the time limit of its option Timeout.
+func TimeoutAdvice(limit time.Duration) string {
+	return fmt.Sprintf("raise its Timeout of %v, or pass its context to everything that can block", limit)
+}
+
 const (
 	// Overtime is how long a handler can run past its timeout before it is abandoned.
 	Overtime = 10 * time.Second
@@ -116,7 +130,7 @@ func CallAside(ctx context.Context, limit time.Duration, handler func(ctx contex
 		defer func() { ended <- err }() // sends the result even if the handler calls runtime.Goexit
 		Call(ctx, limit, &err, handler)
 	}()
-	stop := Watchdog(ctx, limit, asideGrace, func() { ended <- ErrStuck })
+	stop := Watchdog(ctx, limit, asideGrace, func() { ended <- stuckError(ctx, limit) })
 	defer stop()
 	return <-ended
 }
@@ -140,7 +154,7 @@ type HandOver struct {
 // if that handler ends its goroutine.
 func NewHandOver(ctx context.Context, limit time.Duration, takeOver func(err error)) *HandOver {
 	h := &HandOver{ctx: ctx, limit: limit, takeOver: takeOver}
-	h.overdue = timer.AfterFunc(limit+Overtime, func() { h.handOver(ErrStuck) })
+	h.overdue = timer.AfterFunc(limit+Overtime, func() { h.handOver(stuckError(ctx, limit)) })
 	h.unwatch = context.AfterFunc(ctx, func() { h.overdue.Reset(asideGrace) })
 	return h
 }
@@ -157,7 +171,7 @@ func (h *HandOver) Call(handler func(ctx context.Context) error) (err error) {
 	// Stop the timer that detects a stuck handler. If it has already fired, treat this handler as stuck, although it
 	// has just returned. Otherwise the timer's callback could run late, and abandon the next handler by mistake.
 	if hasFired := !h.overdue.Stop(); hasFired {
-		h.handOver(ErrStuck)
+		h.handOver(stuckError(h.ctx, h.limit))
 	}
 	if !h.isRunning.Swap(false) {
 		runtime.Goexit()

@@ -44,13 +44,15 @@ func TestCallAsideLeavesAStuckHandler(t *testing.T) {
 			return nil
 		}
 		began := time.Now()
-		assert.ErrorIs(t, runner.CallAside(t.Context(), time.Minute, stuck), runner.ErrStuck)
+		err := runner.CallAside(t.Context(), time.Minute, stuck)
+		assert.ErrorIs(t, err, runner.ErrStuck)
+		assert.ErrorContains(t, err, "Timeout of 1m0s")
 		assert.Equal(t, time.Minute+runner.Overtime, time.Since(began))
 
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		began = time.Now()
-		assert.ErrorIs(t, runner.CallAside(ended, time.Minute, stuck), runner.ErrStuck)
+		assert.Equal(t, runner.ErrStuck, runner.CallAside(ended, time.Minute, stuck), "its timeout is not to blame")
 		assert.Equal(t, time.Second, time.Since(began))
 
 		assert.Equal(t, errSilent, runner.CallAside(ended, time.Minute, func(context.Context) error { return errSilent }))
