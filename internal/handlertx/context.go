@@ -15,6 +15,9 @@ type Caller struct {
 	// IsLeased says that the transaction's work is held under a lease, and another process may take the work over after
 	// the context's deadline. So the database server may abort the transaction at that deadline.
 	IsLeased bool
+	// IsAttempt says that a runner, such as a gate, has called the handler with a time limit. Ask [Caller.HasRunner],
+	// because this flag is left out where other fields imply it.
+	IsAttempt bool
 	// ReadsAhead says that the library runs its own query in the transaction before it calls the handler. If the
 	// handler then runs SET TRANSACTION, Postgres returns an error, because that statement must come before any query.
 	// The flag tells the store to retry the transaction after that error. In the retry, the library skips its own
@@ -30,6 +33,9 @@ type Caller struct {
 	// unless one of the library's background loops, such as a worker, has called the handler.
 	Waits *Waits
 }
+
+// HasRunner reports whether the code was called by a worker, a consumer or another of the library's runners.
+func (c Caller) HasRunner() bool { return c.IsAttempt || c.IsLeased || c.Waits != nil }
 
 // Waits records lock and connection waits during one call of a handler. runner.Starvation uses them to tell whether a
 // busy store, and not the handler, is to blame for a failure.

@@ -25,6 +25,9 @@ import (
 // If the handler ends its goroutine with [runtime.Goexit], as testing.T.FailNow does, Call
 // doesn't return, but *err is set when the deferred functions of its callers run.
 func Call(ctx context.Context, limit time.Duration, err *error, handler func(ctx context.Context) error) {
+	if !handlertx.CallerOf(ctx).HasRunner() { // lets the store abort the handler's transaction if the handler hangs
+		ctx = handlertx.WithCaller(ctx, func(c *handlertx.Caller) { c.IsAttempt = true })
+	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	*err = errGoexit
@@ -87,7 +90,7 @@ func TimeoutAdvice(limit time.Duration) string {
 }
 
 const (
-	// Overtime is how long a handler can run past its timeout before it is abandoned.
+	// Overtime is how long a handler can run past its timeout before it is abandoned, and its transaction is aborted.
 	Overtime = 10 * time.Second
 
 	// LongestCall is the greatest handler timeout that [Watchdog] and [CallAside] can take: adding [Overtime] to a
@@ -291,7 +294,7 @@ func (h *Holder) Run(ctx context.Context, body func() error) error {
 	}
 	held := &holding{handler: waits}
 	h.current.Store(held)
-	defer h.current.Store(nil)
+	defer h.current.CompareAndSwap(held, nil) // after an abort, another handler may hold the lock by now
 	err := body()
 	if held.hasAsked.Load() && isStarved(waits, err) {
 		waits.ForItself.Store(true)

@@ -154,6 +154,10 @@ func (s *state) Update(write func(kv.Writer) error) error {
 	return nil
 }
 
+// CanAbandon says that the next Update need not wait for one that will fail, because a transaction changes only its own
+// copies of nodes. Package kv looks for this method.
+func (*state) CanAbandon() bool { return true }
+
 type transaction struct {
 	tree    *tree
 	version version

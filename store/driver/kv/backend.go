@@ -66,6 +66,13 @@ func (d *Database) OpenWith(opts *OpenOptions) Backend {
 // FirstStore lets the engine share its state between all handles of the database.
 func (h *handle) FirstStore() engine.Store { return h.database.first }
 
+// CanAbandon tells the engine whether it may give the write lock to others while a handler hangs inside Update. Only
+// the store of package memory allows that.
+func (h *handle) CanAbandon() bool {
+	s, ok := h.database.store.(interface{ CanAbandon() bool })
+	return ok && s.CanAbandon()
+}
+
 // Close closes the handle. The database keeps everything that was committed. It returns nil, also
 // when called again.
 func (b *Backend) Close() error {
