@@ -84,6 +84,9 @@ func (p handlerSavepoint) Release(ctx context.Context) error {
 	t := p.t
 	t.lock()
 	defer t.unlock()
+	if t.done {
+		return store.ErrTxDone
+	}
 	texts := []string{"CLOSE " + p.name, "RELEASE SAVEPOINT " + p.name}
 	if t.body != nil {
 		texts = texts[1:]
@@ -99,6 +102,9 @@ func (p handlerSavepoint) Rollback(ctx context.Context, cause error) error {
 	t := p.t
 	t.lock()
 	defer t.unlock()
+	if t.done {
+		return store.ErrTxDone
+	}
 	t.checkDeferred(ctx)
 	if t.body != nil && t.broken != nil {
 		return t.broken // InTx rolls everything back

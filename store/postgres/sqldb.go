@@ -107,8 +107,13 @@ func (d SQLStore) attempt(ctx context.Context, runs *retryState, body func(ctx c
 	if err != nil {
 		return isConnectionLost(err), err
 	}
-	defer func() { _ = pooled.Close() }()
-	defer slots.hidden.Hold()()
+	dropHold := slots.hidden.Hold()
+	runs.releaseConn = func() {
+		dropHold()
+		_ = pooled.Close()
+		slots.release()
+	}
+	defer runs.endAttempt()
 	if d.store.calls.Closed() { // during the wait for the connection
 		return false, store.ErrClosed
 	}
@@ -194,12 +199,14 @@ type sqlSlots struct {
 	leaveHidden      func()                  // can be nil
 }
 
+// release gives the slots back. It is safe to call it again.
 func (s *sqlSlots) release() {
 	if s.leaveHidden != nil {
 		s.leaveHidden()
 	}
 	s.ofPool.Release()
 	s.ofHandle.Release()
+	*s = sqlSlots{}
 }
 
 // acquireSlots waits for the slots of a transaction on the handle, always in the same order. It returns the context for
