@@ -63,6 +63,7 @@ func (d SQLStore) attemptOnAnyDriver(ctx context.Context, pooled *sql.Conn, runs
 		return repeat, err
 	}
 	t.s = conn
+	t.body.abortSession = func() { t.abortOnAnyDriver(pooled, tx) }
 	return s.runBody(ctx, conn, t, bodySteps{
 		body: func(ctx context.Context) error {
 			defer t.end()
