@@ -44,7 +44,8 @@ type SourceOptions struct {
 // A message that is given back comes again after the delay. A rejected one never does; the server publishes an advisory about it.
 //
 //   - The consumer's AckPolicy must be AckExplicitPolicy, or AckAllPolicy with a MaxAckPending of 1. Otherwise Receive takes no
-//     message, and returns a [*countersign.MalformedError].
+//     message, and returns a [*countersign.MalformedError]. If MaxAckPending is raised later, the source reports that,
+//     and takes no messages until it is corrected.
 //   - Its AckWait should be at least as long as the contract's lease, which is 30 seconds by default.
 //   - Leave its MaxDeliver unlimited: a crash during the last delivery leaves the message unhandled. See [ack.LimitedSource].
 //   - The messages of an order key are handled one at a time. To keep their order across processes and crashes too, set MaxAckPending to 1.
@@ -74,6 +75,7 @@ type source struct {
 	retention   atomic.Pointer[retention]
 	refreshedAt atomic.Pointer[time.Time] // when the server was last asked about the consumer
 	deletions   atomic.Uint64             // how often the consumer was found deleted
+	hasStarted  atomic.Bool               // the consumer's configuration was accepted before
 	hasUnsent   atomic.Bool               // an answer may still be in the client's buffer
 }
 
@@ -130,7 +132,7 @@ func (s *source) fetch(ctx context.Context) {
 	if count == 0 {
 		return
 	}
-	if err := cmp.Or(s.refresh(ctx), checkAckPolicy(s.config())); err != nil {
+	if err := cmp.Or(s.refresh(ctx), s.checkConfig()); err != nil {
 		s.buffer.endFetch(err)
 		return
 	}
@@ -138,7 +140,8 @@ func (s *source) fetch(ctx context.Context) {
 	if most := s.config().MaxRequestBatch; most > 0 {
 		count = min(count, most)
 	}
-	batch, err := s.consumer.Fetch(count, jetstream.FetchMaxWait(fetchWait))
+	wait := min(fetchWait, cmp.Or(s.config().MaxRequestExpires, fetchWait))
+	batch, err := s.consumer.Fetch(count, jetstream.FetchMaxWait(wait))
 	if err != nil {
 		s.buffer.endFetch(cmp.Or(s.noteEnd(err), err))
 		return
@@ -199,6 +202,18 @@ func (s *source) noteEnd(err error) error {
 		return broker.Closed(module, err)
 	}
 	return nil
+}
+
+// checkConfig refuses an unsafe consumer at the start. If the consumer becomes unsafe later, the source only pauses.
+func (s *source) checkConfig() error {
+	refusal := checkAckPolicy(s.config())
+	switch {
+	case refusal == nil:
+		s.hasStarted.Store(true)
+	case s.hasStarted.Load():
+		return broker.Paused(refusal)
+	}
+	return refusal
 }
 
 // checkAckPolicy refuses a consumer that can forget a message without an acknowledgment of that very message.

@@ -109,6 +109,34 @@ func TestLossyAckPolicyIsRefused(t *testing.T) {
 	oneAtATime.deliver(t, oneAtATime.source())
 }
 
+func TestRunningSourcePausesWhileItsAckPolicyIsLossy(t *testing.T) {
+	t.Parallel()
+	in := newInbox(t, jetstream.ConsumerConfig{AckPolicy: jetstream.AckAllPolicy, MaxAckPending: 1})
+	source := in.patientSource()
+	setMaxAckPending := func(count int) {
+		in.config.MaxAckPending = count
+		require.NoError(t, in.configure(t.Context()))
+	}
+	require.NoError(t, in.deliver(t, source).Nack(t.Context(), "on purpose", 0))
+	setMaxAckPending(10)
+	require.NoError(t, source.(ack.BufferedSource).Flush(t.Context())) // after a Nack, this reads the configuration
+	err := pulltest.ReceiveError(t, source)
+	require.ErrorContains(t, err, "AckPolicy")
+	require.NotErrorIs(t, err, countersign.ErrRefused)
+
+	setMaxAckPending(1)
+	pulltest.Await(t, "the message", func() bool {
+		_, err := source.Receive(t.Context())
+		return err == nil
+	})
+}
+
+func TestRequestsKeepToMaxRequestExpires(t *testing.T) {
+	t.Parallel()
+	in := newInbox(t, jetstream.ConsumerConfig{MaxRequestExpires: 200 * time.Millisecond})
+	in.deliver(t, in.source())
+}
+
 func TestLimitOfAnotherClientIsNoticed(t *testing.T) {
 	t.Parallel()
 	in := newInbox(t, jetstream.ConsumerConfig{})

@@ -78,7 +78,8 @@ type SourceOptions struct {
 //
 // Receive returns a [*countersign.MalformedError] for a queue that is not durable, is exclusive, is deleted automatically, is a stream, or has
 // x-delivery-limit without x-dead-letter-exchange. It reads these settings from the broker's refusals to declare the queue differently, which appear in
-// the broker's log. That needs the permission to configure the queue, and doesn't show policies.
+// the broker's log. That needs the permission to configure the queue, and doesn't show policies. If the source finds
+// such a setting only when it connects again, it reports that, and takes no messages until the queue is corrected.
 //
 // If the queue doesn't exist or is deleted, the error of Receive matches [countersign.ErrClosed]. When its consumer
 // stops, the source closes its connections.
@@ -94,7 +95,8 @@ type source struct {
 	queue string
 	o     SourceOptions
 
-	limit atomic.Int64 // the deliveryLimit of the latest settings
+	limit      atomic.Int64 // the deliveryLimit of the latest settings
+	hasStarted atomic.Bool  // the queue's settings were accepted before
 
 	mu       sync.Mutex
 	session  *session // nil before the first Receive, after its channel was closed, and after Flush
@@ -323,9 +325,13 @@ func openSession(source *source, sender *sender, prefetch int, hasStore bool) (*
 
 func (s *session) consume(prefetch int) (_ <-chan amqp.Delivery, err error) {
 	s.settings, err = checkQueue(s.conn, s.source.queue)
+	if errors.Is(err, countersign.ErrRefused) && s.source.hasStarted.Load() {
+		return nil, broker.Paused(err)
+	}
 	if err != nil {
 		return nil, err
 	}
+	s.source.hasStarted.Store(true)
 	s.source.limit.Store(int64(s.settings.deliveryLimit()))
 	s.channel, err = s.conn.Channel()
 	if err != nil {

@@ -405,3 +405,21 @@ func TestUnsafeSettingsAreRefused(t *testing.T) {
 	assert.False(t, receive(t, q.source(), "a").Message().LastDelivery)
 	assert.Nil(t, rabbitmq.Source(nil, q.name, q.options()))
 }
+
+func TestRunningSourcePausesWhileItsQueueIsUnsafe(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, nil)
+	q.publish("a")
+	s := q.source()
+	acknowledge(t, receive(t, s, "a"))
+	require.NoError(t, q.recreate(quorum("x-delivery-limit", 5)))
+	q.publish("untouched")
+	_, err := tryReceive(t, s, patience)
+	require.ErrorContains(t, err, "x-delivery-limit")
+	assert.NotErrorIs(t, err, countersign.ErrRefused)
+	q.awaitLeft(1)
+
+	require.NoError(t, q.recreate(nil))
+	q.publish("b")
+	receive(t, s, "b")
+}

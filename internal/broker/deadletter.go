@@ -50,8 +50,8 @@ func CheckKept(ctx context.Context, keeper ack.Keeper) error {
 // try would only block its key, so the consumer keeps the body in its store. If the result is nil, the source goes on
 // as if it had made the copy. If no store may keep it, the result is refusal. ctx must come from Reject.
 //
-// Don't call it for a destination that is missing, away or forbidden. That concerns all messages, and an operator can
-// repair it.
+// Don't call it for a destination that is away or forbidden, or for a missing one if the broker keeps the message
+// meanwhile. That concerns all messages, and an operator can repair it.
 func KeepInStore(ctx context.Context, refusal error) error {
 	keep := receiving.ConsumerOf(ctx).KeepLetter
 	if keep == nil {

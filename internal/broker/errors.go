@@ -15,6 +15,13 @@ func Closed(module string, cause error) error {
 	return &causedError{text: module + ": no more messages can come: " + cause.Error(), kind: countersign.ErrClosed, cause: cause}
 }
 
+// Paused returns the error of a running source that has found an unsafe setting. At the start, that refusal ends the
+// consumer. Later it would end the whole service because of a change at the broker, so the result matches neither the
+// refusal nor its kind. The source must take no messages until the setting is safe again.
+func Paused(refusal error) error {
+	return errors.New("the source is paused until a setting at the broker is corrected: " + refusal.Error())
+}
+
 // PublisherClosed returns the error of a publisher after its Close. It matches [countersign.ErrClosed], without the text of that.
 func PublisherClosed(module string) error {
 	cause := errors.New(module + ": the publisher is closed")

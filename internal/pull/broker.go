@@ -77,6 +77,8 @@ type Message struct {
 	// MayLeaveEarly says that the broker's policy can take the message before its count of deliveries has reached the
 	// limit.
 	MayLeaveEarly bool
+	// IsUnconfirmed says that the queue has stopped confirming acknowledgments, although the Broker has Confirms.
+	IsUnconfirmed bool
 }
 
 // Transient marks the error of one handle, so that the request is repeated for that handle.

@@ -52,7 +52,7 @@ func (d *delivery) Ack(ctx context.Context) (bool, error) {
 	d.beginAnswer()
 	defer d.settle(ctx) // the work is done, whatever the broker says
 	err := d.acknowledge(ctx)
-	return err == nil && d.source.broker.Confirms && d.isLeased(), err
+	return err == nil && d.source.broker.Confirms && !d.message.IsUnconfirmed && d.isLeased(), err
 }
 
 func (d *delivery) acknowledge(ctx context.Context) error {
