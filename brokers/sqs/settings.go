@@ -3,14 +3,12 @@ package sqs
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"strconv"
 	"strings"
 	"time"
 
 	awssqs "github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/broker"
 )
@@ -34,7 +32,7 @@ const (
 // longestRetention is the most that SQS allows.
 const longestRetention = 14 * 24 * time.Hour
 
-// readSettings returns the queue's settings, or refuses them.
+// readSettings returns the queue's settings, or refuses its name.
 func (q *queue) readSettings(ctx context.Context) (settings, error) {
 	if err := checkQueue("queue", q.name); err != nil {
 		return settings{}, err
@@ -57,12 +55,13 @@ func (q *queue) readSettings(ctx context.Context) (settings, error) {
 	if err == nil {
 		s.read(out.Attributes)
 	}
-	return s, s.check()
+	return s, nil
 }
 
 // read takes over a queue's attributes. What it can't parse stays unknown.
 func (s *settings) read(attributes map[string]string) {
-	if seconds, err := strconv.Atoi(attributes[string(types.QueueAttributeNameVisibilityTimeout)]); err == nil {
+	// With a timeout of 0, a message would come again while it is handled. Each request sets the default instead.
+	if seconds, err := strconv.Atoi(attributes[string(types.QueueAttributeNameVisibilityTimeout)]); err == nil && seconds > 0 {
 		s.visibility = time.Duration(seconds) * time.Second
 	}
 	if seconds, err := strconv.Atoi(attributes[string(types.QueueAttributeNameMessageRetentionPeriod)]); err == nil {
@@ -93,16 +92,6 @@ func (s *settings) read(attributes map[string]string) {
 // siblingURL returns the URL of a queue of the same account and region.
 func (s *settings) siblingURL(name string) string {
 	return s.url[:strings.LastIndex(s.url, "/")+1] + name
-}
-
-func (s *settings) check() error {
-	if s.visibility > 0 {
-		return nil
-	}
-	return &countersign.MalformedError{
-		Field:  "queue's VisibilityTimeout",
-		Reason: fmt.Sprintf("is 0, so a message comes again while it is handled: set it to %v or more", defaultVisibility),
-	}
 }
 
 // receiveError ends the source if its queue is gone.

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	awssqs "github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/sqs"
@@ -27,23 +28,16 @@ func (s server) refuse(action, code string) {
 	}})
 }
 
-func TestUnsafeSettingsAreRefusedByName(t *testing.T) {
+func TestQueueWithoutAVisibilityTimeoutGetsTheDefault(t *testing.T) {
 	onBoth(t, func(s server) {
-		q := s.newQueue(standard, nil)
-		visible := s.newQueue(standard, settings{"VisibilityTimeout": "0"})
+		q := s.newQueue(standard, settings{"VisibilityTimeout": "0"})
 		q.sendKeys("", "a")
-		for i, c := range []struct {
-			source ack.Source
-			field  string
-		}{
-			{visible.source(dropRejected), "queue's VisibilityTimeout"},
-			{sqs.Source(s.client, "", dropRejected), "queue"},
-		} {
-			var malformed *countersign.MalformedError
-			require.ErrorAs(s, pulltest.ReceiveError(s, c.source), &malformed, i)
-			assert.Equal(s, c.field, malformed.Field, i)
-		}
-		assert.Equal(s, "1", q.peek().Attributes["ApproximateReceiveCount"], "no source has taken the message")
+		began := time.Now()
+		d := pulltest.Receive(s, q.source(dropRejected))
+		assert.GreaterOrEqual(s, d.Message().Deadline.Sub(began), 30*time.Second)
+		again, err := s.client.ReceiveMessage(s.Context(), &awssqs.ReceiveMessageInput{QueueUrl: &q.url})
+		require.NoError(s, err)
+		assert.Empty(s, again.Messages, "the message is hidden from other consumers")
 	})
 }
 
@@ -53,6 +47,7 @@ func TestQueueCanBeNamed(t *testing.T) {
 		q.sendKeys("", "a")
 		assert.Equal(s, "a", pulltest.Receive(s, sqs.Source(s.client, q.name(), dropRejected)).Message().Key)
 		assert.ErrorIs(s, pulltest.ReceiveError(s, sqs.Source(s.client, "missing-"+q.name(), dropRejected)), countersign.ErrClosed)
+		assert.ErrorIs(s, pulltest.ReceiveError(s, sqs.Source(s.client, "", dropRejected)), countersign.ErrMalformed)
 		assert.Nil(s, sqs.Source(nil, q.url, dropRejected))
 	})
 }

@@ -50,7 +50,8 @@ type SourceOptions struct {
 //     receipt handle and may keep the message.
 //   - A handler gets the queue's name as [ack.Message].Subject, and the message attributes as Headers. SNS passes its attributes on
 //     only with raw message delivery. Without that, they are part of the payload.
-//   - The visibility timeout is the lease. Extensions and delays end 12 hours after the message was received, as SQS demands.
+//   - The visibility timeout is the lease. If it is 0, the source asks for 30 seconds instead. Extensions and delays
+//     end 12 hours after the message was received, as SQS demands.
 //   - On a FIFO queue, the messages of a group are handled one after another, and one that fails holds up its group.
 //   - A rejected message is copied to the queue of the RedrivePolicy, and deleted only after that. The copy gets
 //     [HeaderID] and [HeaderReason] if there is room. Without a policy, or if that queue refuses the message as too
@@ -64,9 +65,9 @@ type SourceOptions struct {
 //     receives, it makes no call in the last one. Set [SourceOptions].Key for a gate to avoid both.
 //   - A message that still fails shortly before the end of the MessageRetentionPeriod is rejected.
 //
-// The source reads the queue's settings before the first message, and then every minute. Receive returns a
-// [*countersign.MalformedError] if the VisibilityTimeout is 0. If the queue is deleted, its error matches
-// [countersign.ErrClosed]. A consumer takes up to two seconds to stop, because it lets its long poll end.
+// The source reads the queue's settings before the first message, and then every minute. If the queue is deleted, the
+// error of Receive matches [countersign.ErrClosed]. A consumer takes up to two seconds to stop, because it lets its
+// long poll end.
 //
 // The client needs sqs:ReceiveMessage, sqs:DeleteMessage and sqs:ChangeMessageVisibility, and sqs:SendMessage on the dead-letter
 // queue. A name needs sqs:GetQueueUrl too. Without sqs:GetQueueAttributes, the source uses a visibility timeout of 30 seconds,
