@@ -20,14 +20,16 @@ type settings struct {
 	name        string
 	ackDeadline time.Duration
 	limit       int             // the MaxDeliveryAttempts, 0 without a dead-letter policy, or ack.UnknownLimit
-	deadLetter  string          // the name of the policy's topic; empty if there is none
+	deadLetter  string          // the name of the policy's topic; empty if there is none, or it would lose letters
 	retentions  []time.Duration // those that the subscription may have
 
 	// These are known only if the client may read the subscription.
-	wasRead    bool
-	topic      string
-	isOrdered  bool
-	isOrphaned bool // its topic is deleted
+	wasRead       bool
+	topic         string
+	isOrdered     bool
+	isOrphaned    bool  // its topic is deleted
+	isUnconfirmed bool  // SourceOptions.ExactlyOnce is set, and the subscription's setting is off
+	warning       error // the problems with which the source goes on, or nil
 }
 
 // Defaults of Pub/Sub. The first two are also the least values.
@@ -58,10 +60,19 @@ func (s *subscription) readSettings(ctx context.Context) (settings, error) {
 		return result, nil
 	}
 	result.read(config)
-	if err := s.checkConfig(config, result.deadLetter); err != nil {
+	if err := s.checkConfig(config, &result); err != nil {
 		return result, err
 	}
-	return result, s.checkDeadLetterTopic(ctx, result.deadLetter)
+	err = s.checkDeadLetterTopic(ctx, &result)
+	return result, err
+}
+
+// hasStarted reports whether an earlier reading has accepted the settings.
+func (s *subscription) hasStarted() bool { return s.settings.Cached() != nil }
+
+// warn adds a problem with which the source goes on.
+func (s *settings) warn(problem string) {
+	s.warning = errors.Join(s.warning, errors.New("pubsub: "+problem))
 }
 
 // assumeSettings returns settings that are safe for any subscription.
@@ -77,6 +88,10 @@ func (s *settings) read(config *pubsubpb.Subscription) {
 	s.topic = config.GetTopic()
 	s.isOrdered = config.GetEnableMessageOrdering()
 	s.isOrphaned = s.topic == deletedTopic
+	if s.isOrphaned {
+		s.warn("the subscription's topic is deleted, so it gets no new messages, not even from a new topic of that name: " +
+			"create the subscription again")
+	}
 	own := cmp.Or(config.GetMessageRetentionDuration().AsDuration(), defaultRetention)
 	s.retentions = []time.Duration{max(own, config.GetTopicMessageRetentionDuration().AsDuration())}
 	policy := config.GetDeadLetterPolicy()
@@ -96,7 +111,7 @@ func (s *settings) subject() string {
 	return path.Base(s.topic)
 }
 
-func (s *subscription) checkConfig(config *pubsubpb.Subscription, deadLetter string) error {
+func (s *subscription) checkConfig(config *pubsubpb.Subscription, known *settings) error {
 	if config.GetDetached() {
 		return broker.Closed("pubsub", errors.New("the subscription is detached from its topic: create a new one"))
 	}
@@ -104,12 +119,15 @@ func (s *subscription) checkConfig(config *pubsubpb.Subscription, deadLetter str
 		return &countersign.MalformedError{Field: "subscription's " + setting, Reason: "is set, so its messages go elsewhere: use a pull subscription"}
 	}
 	if s.options.ExactlyOnce && !config.GetEnableExactlyOnceDelivery() {
-		return &countersign.MalformedError{
-			Field:  "subscription's EnableExactlyOnceDelivery",
-			Reason: "is off, so no acknowledgment is confirmed: turn it on, or SourceOptions.ExactlyOnce off",
+		const field = "subscription's EnableExactlyOnceDelivery"
+		const reason = "is off, so no acknowledgment is confirmed: turn it on, or SourceOptions.ExactlyOnce off"
+		if !s.hasStarted() {
+			return &countersign.MalformedError{Field: field, Reason: reason}
 		}
+		known.isUnconfirmed = true
+		known.warn("the " + field + " " + reason)
 	}
-	if deadLetter == config.GetTopic() && config.GetFilter() == "" {
+	if known.deadLetter == config.GetTopic() && config.GetFilter() == "" {
 		return &countersign.MalformedError{Field: deadLetterField, Reason: "names the subscription's own topic, so a rejected message would come for ever: choose another topic"}
 	}
 	return nil
@@ -130,21 +148,36 @@ func exportSetting(config *pubsubpb.Subscription) string {
 	return ""
 }
 
-// checkDeadLetterTopic refuses a topic that is known to discard dead letters, or to be missing.
-// One that can't be reached loses nothing, because publishing fails too.
-func (s *subscription) checkDeadLetterTopic(ctx context.Context, topic string) error {
+// checkDeadLetterTopic leaves the dead letters to the store if the policy's topic is missing or would discard them.
+// That can happen by itself: by default, Pub/Sub deletes a subscription that nobody has read for 31 days. With
+// DropRejected, the store may not keep them, so the settings are refused.
+func (s *subscription) checkDeadLetterTopic(ctx context.Context, known *settings) error {
+	topic := known.deadLetter
 	if topic == "" {
 		return nil
 	}
-	drops, err := s.routes.drops(ctx, topic)
-	if status.Code(err) == codes.NotFound {
-		return &countersign.MalformedError{Field: deadLetterField, Reason: "names " + topic + ", which does not exist: create it"}
+	var problem, remedy string
+	switch drops, err := dropsMessages(ctx, s.client, topic); {
+	case status.Code(err) == codes.NotFound:
+		problem, remedy = "does not exist", "create it, with "+lastingSubscription
+	case drops:
+		problem, remedy = "has no subscription", "create "+lastingSubscription
+	case s.hasStarted():
+		return err // after an error, the former result stays
+	default:
+		return nil // the topic is checked again before each dead letter
 	}
-	if drops {
-		return &countersign.MalformedError{Field: deadLetterField, Reason: "names " + topic + ", which has no subscription, so dead letters would be lost: create one"}
+	if s.options.DropRejected {
+		reason := "names " + topic + ", which " + problem + ", so dead letters would be lost: " + remedy
+		return &countersign.MalformedError{Field: deadLetterField, Reason: reason}
 	}
+	known.deadLetter = ""
+	known.warn("the dead-letter topic " + topic + " " + problem + ", so the database keeps rejected messages, " +
+		"and one that crashes its consumer in every delivery can be lost: " + remedy)
 	return nil
 }
+
+const lastingSubscription = "a subscription that never expires (--expiration-period=never)"
 
 // receiveError ends the source if its subscription or its client is gone.
 func receiveError(err error) error {

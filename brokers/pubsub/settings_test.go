@@ -113,3 +113,22 @@ func TestDetachedSubscriptionEndsItsConsumer(t *testing.T) {
 		assert.ErrorIs(s, pulltest.ReceiveError(s, source), countersign.ErrClosed)
 	})
 }
+
+func TestRunningSourceStopsConfirmingWithoutExactlyOnce(t *testing.T) {
+	onModel(t, &pubsubpb.Subscription{EnableExactlyOnceDelivery: true}, func(s *model) {
+		s.sendKeys("", "a", "b")
+		source := s.source(pubsub.SourceOptions{ExactlyOnce: true})
+		isConfirmed := func() bool {
+			confirmed, err := pulltest.Receive(s, source).Ack(s.Context())
+			require.NoError(s, err)
+			return confirmed
+		}
+		assert.True(s, isConfirmed())
+		s.config.EnableExactlyOnceDelivery = false
+		time.Sleep(time.Minute)
+		err := pulltest.ReceiveError(s, source)
+		assert.ErrorContains(s, err, "EnableExactlyOnceDelivery")
+		assert.NotErrorIs(s, err, countersign.ErrRefused)
+		assert.False(s, isConfirmed())
+	})
+}

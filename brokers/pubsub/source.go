@@ -76,11 +76,17 @@ type SourceOptions struct {
 //     [SourceOptions].Key for a gate.
 //   - A message that still fails shortly before the end of the MessageRetentionDuration is rejected.
 //
-// The source reads the subscription before the first message, and then every minute. Receive returns a
-// [*countersign.MalformedError] if it is no pull subscription, if ExactlyOnce is wrong, or if the dead-letter topic is
-// missing or has no subscription. If the client is closed, or the subscription is deleted or detached, the error
-// matches [countersign.ErrClosed]. If only its topic is deleted, it may still have messages: the source goes on, and
-// reports that once a minute.
+// The source reads the subscription before the first message, and then every minute.
+//
+//   - At the start, Receive returns a [*countersign.MalformedError] if it is no pull subscription, if ExactlyOnce is
+//     wrong, or if the dead-letter topic is the subscription's own. With DropRejected, it also does so if that topic is
+//     missing or has no subscription.
+//   - If such a setting appears later, the source reports it, and takes no messages until it is corrected. If only
+//     ExactlyOnce has become wrong, the source goes on without confirming acknowledgments.
+//   - If the dead-letter topic is missing or has no subscription, the store keeps rejected messages. If the
+//     subscription's own topic is deleted, the source handles the messages that are left. It reports both once a
+//     minute, with an error of Receive that ends no consumer.
+//   - If the client is closed, or the subscription is deleted or detached, the error matches [countersign.ErrClosed].
 //
 // The client needs pubsub.subscriptions.consume, and pubsub.topics.publish on the dead-letter topic. The role of a subscriber
 // lacks pubsub.subscriptions.get. Without that, the source uses a lease of 10 seconds, assumes a retention of seven days,
@@ -113,6 +119,10 @@ const (
 	pullTimeout    = 2 * time.Minute // ends a pull on a connection that has gone silent
 )
 
+// letterRouteAge is how long a check of the dead-letter topic serves for more dead letters. It is short because a topic
+// that has just lost its subscription accepts a letter, and discards it.
+const letterRouteAge = time.Second
+
 // largeAnswers lifts gRPC's limit of 4 MB, which the client does only for connections that it dials itself.
 var largeAnswers = gax.WithGRPCOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32))
 
@@ -122,15 +132,15 @@ type subscription struct {
 	nameOrID string
 	options  SourceOptions
 	settings pull.Settings[settings]
-	routes   routes
+	routes   routes // of dead letters
 
 	// hasNoPolicy says that the latest message has come without a count of attempts. Only a DeadLetterPolicy turns that on.
 	hasNoPolicy atomic.Bool
-	reported    atomic.Pointer[settings] // the latest ones whose deleted topic was reported
+	reported    atomic.Pointer[settings] // the latest ones whose warning was reported
 }
 
 func newSubscription(client *gcppubsub.Client, nameOrID string, o SourceOptions) *subscription {
-	s := &subscription{client: client, nameOrID: nameOrID, options: o, routes: routes{client: client}}
+	s := &subscription{client: client, nameOrID: nameOrID, options: o, routes: routes{client: client, maxAge: letterRouteAge}}
 	s.settings.Read = s.readSettings
 	return s
 }
@@ -156,15 +166,13 @@ func (s *subscription) fetchSize() int {
 	return pullSize
 }
 
-var errTopicDeleted = errors.New("pubsub: the subscription's topic is deleted, so it gets no new messages, not even from a new topic of that name: create the subscription again")
-
 func (s *subscription) pull(ctx context.Context, size int) (pull.Batch, error) {
 	known, err := s.settings.Get(ctx)
 	if err != nil {
 		return pull.Batch{}, err
 	}
-	if known.isOrphaned && s.reported.Swap(known) != known {
-		return pull.Batch{}, errTopicDeleted
+	if known.warning != nil && s.reported.Swap(known) != known {
+		return pull.Batch{}, known.warning
 	}
 	ctx, cancel := context.WithTimeout(ctx, pullTimeout)
 	defer cancel()
@@ -234,6 +242,7 @@ func (s *subscription) newMessage(known *settings, received *pubsubpb.ReceivedMe
 	s.setKey(&m.Message, msg)
 	// Only a policy turns the count on. Pub/Sub honours its MaxDeliveryAttempts "on a best effort basis".
 	m.MayLeaveEarly = m.ReceiveCount > 0
+	m.IsUnconfirmed = known.isUnconfirmed
 	if known.deadLetter != "" {
 		key := m.Key
 		m.DeadLetter = func(ctx context.Context, reason string) error {
@@ -321,14 +330,15 @@ var (
 	errNoRoomForKey   = ack.Safe(errors.New("pubsub: the dead letter has no room for its key"))
 )
 
-// publishDeadLetter copies a message to a topic. If the topic refuses it, the consumer's store gets it.
+// publishDeadLetter copies a message to a topic. If the topic refuses it, would discard it or is missing, the
+// consumer's store gets it.
 func (s *subscription) publishDeadLetter(ctx context.Context, topic string, msg *pubsubpb.PubsubMessage, key, reason string) error {
 	drops, err := s.routes.drops(ctx, topic)
-	if err != nil {
+	if err != nil && status.Code(err) != codes.NotFound { // Publish finds a missing topic
 		return err
 	}
 	if drops {
-		return fmt.Errorf("pubsub: %s has no subscription: create one, so that the topic keeps the dead letters", topic)
+		return broker.KeepInStore(ctx, ack.Safe(fmt.Errorf("pubsub: %s has no subscription: create %s", topic, lastingSubscription)))
 	}
 	original := publishableAttributes(msg.GetAttributes())
 	letter := &pubsubpb.PubsubMessage{Data: msg.GetData(), Attributes: annotate(original, key, reason), OrderingKey: msg.GetOrderingKey()}
@@ -344,6 +354,9 @@ func (s *subscription) publishDeadLetter(ctx context.Context, topic string, msg 
 		return nil
 	}
 	_, err = s.client.TopicAdminClient.Publish(ctx, request, noRetry)
+	if status.Code(err) == codes.NotFound {
+		return broker.KeepInStore(ctx, ack.Safe(fmt.Errorf("pubsub: %s does not exist: create it, with %s", topic, lastingSubscription)))
+	}
 	if isInvalidMessage(err) { // for example, it does not fit the topic's schema
 		return broker.KeepInStore(ctx, err)
 	}
