@@ -131,7 +131,7 @@ func (d *delivery) Reject(ctx context.Context, reason string) error {
 		return errors.Join(err, d.Nack(ctx, reason, ack.FirstRetry))
 	}
 	d.source.hasUnsent.Store(true)
-	return d.answer(func() error { return d.msg.TermWithReason(reason) })
+	return d.answer(d.msg.Term) // a server before 2.10.4 ignores TermWithReason, and delivers the message again
 }
 
 // The headers of a dead letter that an older release has published to a stream. A source reads them if it returns.

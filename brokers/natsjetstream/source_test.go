@@ -145,6 +145,19 @@ func TestLimitOfAnotherClientIsNoticed(t *testing.T) {
 	require.True(t, in.deliver(t, stale).Message().LastDelivery)
 }
 
+// A server before 2.10.4 compares the whole answer with "+TERM", and the tests have no such server.
+func TestRejectionHasTheFormThatOldServersKnow(t *testing.T) {
+	t.Parallel()
+	in := newInbox(t, jetstream.ConsumerConfig{})
+	answers, err := in.js.Conn().SubscribeSync("$JS.ACK.>")
+	require.NoError(t, err)
+	d := in.deliver(t, natsjetstream.Source(in.consumer, natsjetstream.SourceOptions{DropRejected: true}))
+	require.NoError(t, d.Reject(t.Context(), "on purpose"))
+	answer, err := answers.NextMsg(patience)
+	require.NoError(t, err)
+	require.Equal(t, "+TERM", string(answer.Data))
+}
+
 func TestDeadlineFollowsBackOff(t *testing.T) {
 	t.Parallel()
 	in := newInbox(t, jetstream.ConsumerConfig{BackOff: []time.Duration{time.Hour, 5 * time.Hour}})
