@@ -18,6 +18,8 @@
 //   - Each message is published at least once, and those with the same key or owner in their order. It counts as published
 //     when the Publish method of Watermill's publisher has returned nil. An asynchronous publisher can therefore lose
 //     messages in a crash, so configure yours to wait for the broker.
+//   - On Kafka, that order needs NewWithPartitioningMarshaler, with a function that returns [MetadataKey], or else
+//     [MetadataOwner]. Watermill's default marshaler spreads the messages of a key over all partitions.
 //   - The same message always has the same UUID, by which receivers recognise repetitions.
 //   - A message without a topic is parked for an operator. After any other error it is retried.
 package watermill
