@@ -48,6 +48,10 @@ type fetch struct {
 // concurrency, so that one batch can be on its way while another one is handled.
 const worthAFetch = 30
 
+// maxFetches is how many fetches can be under way at any concurrency. When a backlog ends, they all wait at the broker.
+// A server can limit the requests on one HTTP/2 connection, often to 100, and acknowledgments need some of those.
+const maxFetches = 64
+
 // shortestIdleFetch keeps a broker that answers an idle fetch at once from causing a busy loop.
 const shortestIdleFetch = 50 * time.Millisecond
 
@@ -106,20 +110,28 @@ func (s *Source) Receive(ctx context.Context) (ack.Delivery, error) {
 func (s *Source) next(ctx context.Context, canGather bool) (*delivery, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.ready = slices.DeleteFunc(s.ready, (*delivery).isObsolete)
+	for len(s.ready) > 0 && s.ready[0].isObsolete() {
+		s.popReady()
+	}
 	if s.failure == nil {
 		s.startFetches(ctx, canGather)
 	}
 	if len(s.ready) > 0 {
-		d := s.ready[0]
-		s.ready = slices.Delete(s.ready, 0, 1)
 		s.handling++
 		s.acks.running.Add(1)
-		return d, nil
+		return s.popReady(), nil
 	}
 	failure := s.failure
 	s.failure = nil
 	return nil, failure
+}
+
+// popReady removes the first ready delivery, and returns it. The caller holds mu.
+func (s *Source) popReady() *delivery {
+	d := s.ready[0]
+	s.ready[0] = nil
+	s.ready = s.ready[1:]
+	return d
 }
 
 // startFetches asks for the messages that the caller of Receive has room for. The caller holds mu.
@@ -161,7 +173,7 @@ func (s *Source) runFetch(ctx context.Context, f *fetch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(heads) > 0 {
-		s.parallel = min(s.parallel, len(s.fetches)) + 1
+		s.parallel = min(min(s.parallel, len(s.fetches))+1, maxFetches)
 	} else {
 		s.parallel = max(s.parallel/2, 1)
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -152,6 +153,38 @@ func TestSourceFetchesOnlyWhatItsConsumerHasRoomFor(t *testing.T) {
 		consumer.Stop()
 		assert.Equal(t, 25, b.fetched)
 		assert.Equal(t, 25, b.acknowledged)
+	})
+}
+
+func TestIdleFetchesLeaveRoomForAcknowledgments(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const total = 2000
+		b := newBacklog(10 * time.Millisecond)
+		streams := make(chan struct{}, 100) // of one connection
+		var asked atomic.Int64
+		broker := b.broker(1)
+		broker.Fetch = func(ctx context.Context, size int) (pull.Batch, error) {
+			streams <- struct{}{}
+			defer func() { <-streams }()
+			if asked.Add(1) > total {
+				<-ctx.Done()
+				return pull.Batch{}, nil
+			}
+			return b.fetch(ctx, size)
+		}
+		broker.Acknowledge = func(ctx context.Context, handles []string) []error {
+			streams <- struct{}{}
+			defer func() { <-streams }()
+			return b.acknowledge(ctx, handles)
+		}
+		pulltest.Consume(t, pull.New(broker), ack.Options{Concurrency: 1000}, func(context.Context, ack.Message) error {
+			time.Sleep(50 * time.Millisecond)
+			return nil
+		})
+		time.Sleep(5 * time.Second)
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		assert.Equal(t, total, b.acknowledged)
 	})
 }
 
