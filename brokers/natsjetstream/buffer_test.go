@@ -5,9 +5,12 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/natsjetstream"
+	"github.com/countersign/countersign/internal/broker/receiving"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/assert"
@@ -67,4 +70,42 @@ func TestBatchesFitTheConsumer(t *testing.T) {
 			assert.LessOrEqual(t, consumer.largest.Load(), test.most)
 		})
 	}
+}
+
+// A sizedConsumer answers each request with one message, which has nothing but its size.
+type sizedConsumer struct {
+	freezingConsumer
+	size     int
+	requests []int
+}
+
+type sizedMsg struct {
+	jetstream.Msg
+	data []byte
+}
+
+func (m sizedMsg) Data() []byte { return m.data }
+
+func (sizedMsg) Metadata() (*jetstream.MsgMetadata, error) { return nil, jetstream.ErrNotJSMessage }
+
+func (c *sizedConsumer) Fetch(count int, _ ...jetstream.FetchOpt) (jetstream.MessageBatch, error) {
+	c.requests = append(c.requests, count)
+	batch := make(emptyBatch, 1)
+	batch <- sizedMsg{data: make([]byte, c.size)}
+	close(batch)
+	return batch, nil
+}
+
+func TestRequestsFitTheSizeOfTheLatestMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		consumer := &sizedConsumer{}
+		source := natsjetstream.Source(consumer, natsjetstream.SourceOptions{})
+		ctx := receiving.WithConsumer(t.Context(), func(c *receiving.Consumer) { c.Capacity = func() int { return 1000 } })
+		for _, consumer.size = range []int{100, 1 << 20, 0, 100} {
+			_, err := source.Receive(ctx)
+			require.ErrorIs(t, err, jetstream.ErrNotJSMessage)
+			time.Sleep(time.Second) // so that it fetches nothing ahead
+		}
+		assert.Equal(t, []int{64, 1000, 32, 1000}, consumer.requests)
+	})
 }

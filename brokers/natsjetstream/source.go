@@ -243,6 +243,9 @@ type buffer struct {
 	failure    error     // of the latest request, until somebody takes it
 	changed    sync.Cond // uses mu
 
+	largest    int  // bytes of the largest message of the latest request that has brought any
+	isNewFetch bool // the open request has brought no message yet
+
 	peak        int // the greatest capacity of a caller
 	windowBegan time.Time
 	takenNow    int // in this window
@@ -250,7 +253,7 @@ type buffer struct {
 }
 
 func newBuffer() *buffer {
-	b := &buffer{}
+	b := &buffer{largest: maxFetchBytes / ack.DefaultConcurrency}
 	b.changed.L = &b.mu
 	return b
 }
@@ -258,6 +261,11 @@ func newBuffer() *buffer {
 // aheadWindow is for how long a source fetches ahead, at the recent pace of its handlers. So slow handlers keep no message
 // from other consumers.
 const aheadWindow = 100 * time.Millisecond
+
+// maxFetchBytes is about the most that one request asks for. The server sends it at once, and by default disconnects a
+// client for which more than 64 MiB wait. The client can't limit a request by both count and bytes, so the size of the
+// latest messages limits the count. The first request asks for at most [ack.DefaultConcurrency] messages.
+const maxFetchBytes = 32 << 20
 
 // beginFetch returns how many messages to ask for, or 0. After any other result, the caller must call endFetch.
 func (b *buffer) beginFetch(capacity int, canFetchAhead bool) int {
@@ -273,7 +281,8 @@ func (b *buffer) beginFetch(capacity int, canFetchAhead bool) int {
 		return 0
 	}
 	b.isFetching = true
-	return wanted - len(b.arrivals)
+	b.isNewFetch = true
+	return min(wanted-len(b.arrivals), max(maxFetchBytes/b.largest, 1))
 }
 
 func (b *buffer) moveWindow() {
@@ -292,6 +301,10 @@ func (b *buffer) moveWindow() {
 func (b *buffer) add(a arrival) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	if b.isNewFetch {
+		b.largest, b.isNewFetch = 1, false
+	}
+	b.largest = max(b.largest, len(a.msg.Data()))
 	b.arrivals = append(b.arrivals, a)
 	b.changed.Broadcast()
 }
