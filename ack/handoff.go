@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
 )
 

@@ -1,5 +1,30 @@
 package ack
 
+// A State is what the ledger knows about the effect of a message.
+type State string
+
+// The states of a record.
+const (
+	Received              State = "received"               // delivered, and nobody has begun
+	Conflicting           State = "conflicting"            // only of deliveries: the key belongs to another message
+	Reserved              State = "reserved"               // a worker has reserved it at least once. Whether one holds it now: [Record.IsReserved]
+	PendingEffect         State = "pending_effect"         // the effect is handed over to a relay, without evidence yet
+	EffectIndeterminate   State = "effect_indeterminate"   // it may have happened, and nobody knows
+	EffectConfirmed       State = "effect_confirmed"       // there is evidence that it has happened
+	AcknowledgmentPending State = "acknowledgment_pending" // the broker was told, or will be, and has not confirmed it
+	Acknowledged          State = "acknowledged"           // the broker has confirmed the acknowledgment
+	TerminalFailure       State = "terminal_failure"       // nobody will try again, unless an operator reopens it
+)
+
+// IsFinished reports whether nobody can reserve the message any more, unless a person reopens it.
+func (s State) IsFinished() bool { return s == Acknowledged || s == TerminalFailure }
+
+// NeedsAttention reports whether records in this state are listed for operators. With EffectConfirmed, a message has had its effect, but
+// your database may not know that. If the message never comes again, the record stays like that.
+func (s State) NeedsAttention() bool {
+	return s == EffectIndeterminate || s == EffectConfirmed || s == TerminalFailure
+}
+
 // An Event is what happens to a record.
 type Event string
 
@@ -38,60 +63,4 @@ var values = map[Event]string{
 	Reserve: "", Renew: "", GiveBack: reasonValue, Intent: "handoff", HandoffCommitted: "", AttemptBegun: "attempt", Evidenced: evidenceValue, Denied: reasonValue, ResponseLost: reasonValue, Interrupted: reasonValue,
 	Found: evidenceValue, Absent: "", LocalCommitted: "reference", Acknowledging: "", AcknowledgmentConfirmed: deliveryValue, AcknowledgmentFailed: reasonValue, GiveUp: reasonValue, DeadLettered: evidenceValue,
 	Reopen: "",
-}
-
-// IsFinished reports whether nobody can reserve the message any more, unless a person reopens it.
-func (s State) IsFinished() bool { return s == Acknowledged || s == TerminalFailure }
-
-// An Action is what is safe to do next with a message.
-type Action string
-
-// The actions.
-const (
-	RejectOrRetain      Action = "reject_or_retain"     // refuse the delivery: it can't be matched to a record
-	KeepLive            Action = "keep_live"            // handle the message, or wait for the relay
-	RetryOrEnd          Action = "retry_or_end"         // let the message come again for another attempt
-	Reconcile           Action = "reconcile"            // find out whether the effect has happened
-	CommitLocalState    Action = "commit_local_state"   // commit in your database that there is evidence
-	Acknowledge         Action = "acknowledge"          // acknowledge the message
-	RetryAcknowledgment Action = "retry_acknowledgment" // acknowledge it again: the broker has not confirmed it
-	KeepTerminal        Action = "keep_terminal"        // reject the message, and never handle it again
-)
-
-// A Decision says whether a message can be acknowledged.
-type Decision struct {
-	Acknowledge bool
-	Next        Action
-	Why         string // a sentence for logs
-}
-
-// Decide decides from the evidence alone whether a message can be acknowledged, and what is safe to do next. It is
-// the only place that does so.
-func Decide(r Record) Decision {
-	switch r.State {
-	case TerminalFailure:
-		return Decision{false, KeepTerminal, "nobody may try again"}
-	case Acknowledged:
-		return Decision{true, Acknowledge, "the broker has confirmed it before"}
-	case AcknowledgmentPending:
-		return Decision{true, RetryAcknowledgment, "the effect is confirmed, and the broker's answer is missing"}
-	case EffectConfirmed:
-		if r.Reference == "" {
-			return Decision{false, CommitLocalState, "the effect is confirmed, and the database doesn't know it yet"}
-		}
-		return Decision{true, Acknowledge, "the effect is confirmed, and the database knows it"}
-	case EffectIndeterminate:
-		return Decision{false, Reconcile, "nobody knows whether the effect has happened"}
-	case Received, Reserved, PendingEffect:
-		switch {
-		case r.Key == "" || r.Fingerprint == (Fingerprint{}):
-			return Decision{false, RejectOrRetain, "nothing identifies the message"}
-		case r.Unanswered && !r.IsReserved():
-			return Decision{false, Reconcile, "an attempt has no answer, and its worker is gone"}
-		case r.Denied:
-			return Decision{false, RetryOrEnd, "the last attempt had no effect"}
-		}
-		return Decision{false, KeepLive, "there is no evidence of the effect yet"}
-	}
-	return Decision{false, RejectOrRetain, "there is no record, or the key belongs to another message"}
 }
