@@ -210,3 +210,16 @@ func (g *Gate) forgetFailures(ctx context.Context, h *heldDelivery) error {
 	}
 	return g.dropProvisional(ctx, d.Message())
 }
+
+func (g *Gate) storeCopy(ctx context.Context, h *heldDelivery) error {
+	if g.c.DeadLetter != nil && h.message.ExpiresAt.IsZero() { // as for a failing message
+		return nil
+	}
+	d, err := g.withStoredKey(ctx, h)
+	if err != nil {
+		return err
+	}
+	return g.failures.KeepProvisional(ctx, "", g.newLetter(d, reasonCopy))
+}
+
+func (g *Gate) sweepCopies() { g.failures.WakeSweep() }

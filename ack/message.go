@@ -2,12 +2,10 @@ package ack
 
 import (
 	"bytes"
-	"context"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/deadletter"
 )
 
@@ -118,31 +116,6 @@ func (m Message) keyIsPosition() bool {
 	return m.IDIsPosition && m.Key != "" && m.Key == m.ID && !m.PublishedAt.IsZero()
 }
 
-// A rekeyedDelivery shows its message under the second key.
-type rekeyedDelivery struct{ Delivery }
-
-func withSecondKey(d Delivery) Delivery { return rekeyedDelivery{d} }
-
-func (d rekeyedDelivery) Message() Message {
-	m := d.Delivery.Message()
-	m.Key = keys.Second(m.Key, m.PublishedAt)
-	return m
-}
-
-// withStoredKey returns the delivery under its second key if that has a record. The record of the
-// first key can't tell, because it may have been pruned.
-func (g *Gate) withStoredKey(ctx context.Context, d Delivery) (Delivery, error) {
-	if !d.Message().keyIsPosition() {
-		return d, nil
-	}
-	second := withSecondKey(d)
-	record, err := g.ledger.GetEvidence(ctx, g.c.key(second.Message()))
-	if err != nil || record.Key == "" {
-		return d, err
-	}
-	return second, nil
-}
-
 // A sender can give two kinds of messages one id and one payload, such as "paid" and "cancelled" of an order. But a
 // retry queue can also change the subject of a single message, and with it the kind. Nobody but the operator can tell
 // these cases apart, so the second message is a conflict: it neither runs nor vanishes.
@@ -158,15 +131,4 @@ func (m Message) kindSum() int64 {
 		return 0
 	}
 	return deadletter.SumOfKind(m.Kind)
-}
-
-// reasonOfRefusal returns the reason of a delivery that a gate has not admitted. It begins with the refusal's word.
-func reasonOfRefusal(req AdmitDelivery, admitted Admitted) string {
-	switch {
-	case req.Malformed != "":
-		return req.Malformed
-	case admitted.Refused == Conflict && slices.Contains(req.Fingerprints, admitted.Record.Fingerprint):
-		return string(Conflict) + ": " + reasonOtherKind
-	}
-	return string(admitted.Refused)
 }

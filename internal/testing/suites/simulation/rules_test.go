@@ -17,7 +17,7 @@ const (
 
 // guards keep an order from being charged twice.
 var guards = []rule{
-	{132, "a 429 after a timeout leaves the doubt", "ack/attempt.go",
+	{132, "a 429 after a timeout leaves the doubt", "ack/gate_attempt.go",
 		"case runner.IsNotDone(err) && !t.record.Doubtful:", "case runner.IsNotDone(err) && (OUT || !t.record.Doubtful):"},
 	{0, "", "ack/rules/rules.go", "if r.Doubtful && !isHandedOver(r)", "$0 && !OUT"},
 	{22, "a rejected publication stays handed over", "ack/rules/rules.go", `return r.Handoff != "" && r.Terms.Effect == ack.LocalWithOutbox`, "$0 && !OUT"},
