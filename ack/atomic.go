@@ -82,7 +82,7 @@ func Atomic[T Ledger](db TxStore[T], f func(ctx context.Context, tx T, a *Attemp
 			return Evidence{}, err
 		case err != nil:
 			if !hasBegun && runner.IsOutage(err) {
-				noteJobOutage(a.task.delivery)
+				a.task.delivery.job.setOutage()
 			}
 			return Evidence{}, &databaseError{err}
 		}

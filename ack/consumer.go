@@ -17,7 +17,7 @@ import (
 // A consumer is what a [Gate] and [Once] share. It implements [receiver.Consumer], and package receiver has its loop.
 type consumer struct {
 	options   receiver.Options
-	handle    func(ctx context.Context, d Delivery) // gets a *heldDelivery if the loop holds it
+	handle    func(ctx context.Context, d *delivery) // makes one try
 	recorder  recorder
 	subjectOf func(m Message) countersign.Subject // for the log
 
@@ -32,29 +32,32 @@ func (c *consumer) run(ctx context.Context, s Source) error {
 // needsTurn reports whether the consumer keeps the order of the message.
 func (m Message) needsTurn() bool { return m.OrderKey != "" && !m.OrderedBySource }
 
-func (c *consumer) Describe(d Delivery, m Message) receiver.Message {
+func (c *consumer) Describe(original Delivery, m Message) receiver.Message {
+	d := newDelivery(original, m)
 	described := receiver.Message{
 		Key: m.Key, Size: len(m.Payload), ReceiveCount: m.ReceiveCount, IsLast: m.LastDelivery,
 		PublishedAt: m.PublishedAt, Deadline: m.Deadline, ExpiresAt: m.ExpiresAt,
-		IsKeptByBroker: m.Keeper.isBroker(), NeedsCopy: m.Keeper.allowsBody() && canVanish(d),
+		IsKeptByBroker: m.Keeper.isBroker(), NeedsCopy: m.Keeper.allowsBody() && d.canVanish(),
 	}
 	if m.needsTurn() {
 		described.OrderKey = m.OrderKey
 	}
-	if isJob(d) { // its deadline is by the store's clock
+	if d.isJob() { // its deadline is by the store's clock
 		described.AckWait = occurrence.DefaultLease
 		described.IsJob = true
 	}
 	return described
 }
 
-func (c *consumer) Handle(ctx context.Context, d Delivery) { c.handle(ctx, d) }
+func (c *consumer) Handle(ctx context.Context, d Delivery) {
+	c.handle(ctx, newDelivery(d, d.Message()))
+}
 
 func (c *consumer) NewHandler(d Delivery, m Message) receiver.Handler {
 	if m.needsTurn() && m.ReceiveCount > 1 { // the consumer before may have left a copy
 		c.recorder.sweepCopies()
 	}
-	return &heldDelivery{consumer: c, original: d, message: m, handledAs: m.Key}
+	return newHeldDelivery(c, d, m)
 }
 
 // newRefusal returns the request that lists a delivery as refused, and changes no record.

@@ -11,13 +11,13 @@ import (
 
 // capOutageDelay returns the delay for a delivery that has met an outage, in place of the usual delay. A job keeps the
 // usual one: its queue is a database too, and may be the one that needs the rest.
-func capOutageDelay(d Delivery, usual time.Duration) time.Duration {
-	if isJob(d) {
+func (d *delivery) capOutageDelay(usual time.Duration) time.Duration {
+	if d.isJob() {
 		return usual
 	}
 	capped := min(usual, receiver.MaxOutageDelay)
-	if h := heldOf(d); h != nil {
-		h.HoldLonger(usual - capped)
+	if d.hold != nil {
+		d.hold.HoldLonger(usual - capped)
 	}
 	return capped
 }
@@ -25,13 +25,14 @@ func capOutageDelay(d Delivery, usual time.Duration) time.Duration {
 // isOutageLogged reports whether a message's try that has met an outage gets a warning. The first tries do, and then
 // one in about ten minutes. With the short delay, a thousand waiting messages would otherwise log a hundred lines a
 // second. A silent source keeps the usual delay between its deliveries, so each of these gets one warning.
-func isOutageLogged(d Delivery, tries int) bool {
-	if h := heldOf(d); h != nil && h.IsSourceSilent() {
+func (d *delivery) isOutageLogged() bool {
+	if h := d.hold; h != nil && h.IsSourceSilent() {
 		return !h.IsExtraTry()
 	}
 	const firstTries = 10
 	const triesPerWarning = int(LongestRetry / receiver.MaxOutageDelay)
-	return tries <= firstTries || tries%triesPerWarning == 0 || isJob(d)
+	tries := d.message.ReceiveCount
+	return tries <= firstTries || tries%triesPerWarning == 0 || d.isJob()
 }
 
 // maxBlockingDelay limits the delay on a source that neither counts deliveries nor has deadlines, such as Watermill's.

@@ -16,31 +16,105 @@ import (
 	"github.com/countersign/countersign/internal/meta"
 )
 
-// A heldDelivery is a [Delivery] whose answers go through the loop that holds it. It implements [receiver.Handler].
-type heldDelivery struct {
-	receiver.Held
-	consumer *consumer
-	original Delivery // of the source
-	message  Message  // of the current try
+// A delivery is a [Delivery] inside a consumer, with everything that it can do. [newDelivery] and [newHeldDelivery]
+// fill that in, so no other code asks a Delivery for its type.
+type delivery struct {
+	message  Message  // of the current try, under the key that its source has given it
+	original Delivery // as its source has made it
+	broker   Delivery // takes the answer. It is hold if there is one, and otherwise original
 
-	handledAs string // the key that the handler of Once got
-	failures  int    // of that handler, with this delivery
-	errorText string // of its latest failure, for the dead letter
-	isSpared  bool   // it is the replay of a letter to which the watermark of that handler does not apply
+	hold     *heldDelivery    // can keep the delivery in this process for another try; nil if the loop doesn't hold it
+	job      *job             // can tell the queue why a try has failed; nil unless it comes from [Jobs]
+	redrive  redrivable       // can copy the message to the broker's dead letters; nil for most brokers
+	envelope EnvelopeDelivery // has the broker's form of the message; nil if that is the same
+	isReplay bool             // it is a dead letter from the store, so no broker waits for an answer
 
-	dataSubject datasubject.Slot // see [withLabel]
-	logContext  logging.Context  // the context that the handler of Once has in the current try
-
-	wasAttempted  atomic.Bool // the handler of a gate has begun with this delivery
-	hasTriedToEnd bool        // see [Gate.endsUntried]
+	dataSubject  datasubject.Slot // see [delivery.withLabel]
+	wasAttempted atomic.Bool      // the handler of a gate has begun with this delivery
 }
 
-// heldOf returns the delivery of a gate's task as the loop holds it, or nil.
-func heldOf(d Delivery) *heldDelivery {
-	if rekeyed, ok := d.(rekeyedDelivery); ok {
-		return heldOf(rekeyed.Delivery)
+// newDelivery returns a delivery that is handled once, and whose answer goes straight to its source.
+func newDelivery(original Delivery, m Message) *delivery {
+	d := &delivery{message: m, original: original, broker: original}
+	d.job, _ = original.(*job)
+	d.redrive, _ = original.(redrivable)
+	d.envelope, _ = original.(EnvelopeDelivery)
+	_, d.isReplay = original.(*replayedLetter)
+	return d
+}
+
+func (d *delivery) isJob() bool { return d.job != nil }
+
+// canVanish reports whether a failing message needs a provisional letter, unless the user wants it dropped. A
+// dead-letter destination doesn't replace that: a broker can delete a message to make room, or while no consumer runs.
+// Only a job keeps its payload.
+func (d *delivery) canVanish() bool { return !d.isJob() }
+
+// isLastChance reports whether the broker may never deliver the message again.
+func (d *delivery) isLastChance() bool { return d.hold != nil && d.hold.MayNotComeAgain(0) }
+
+// excuse tells the loop that the message is not to blame for the end of this try. The loop then keeps the delivery if
+// giving it back would use up one of a limited number.
+func (d *delivery) excuse() {
+	if d.hold != nil {
+		d.hold.Excuse()
 	}
-	h, _ := d.(*heldDelivery)
+}
+
+// withOrigin returns the context for all functions of the user that are called for the delivery. What they record or
+// send has this cause. If the delivery is a job, what they send belongs to its tenant, and has its metadata.
+func (d *delivery) withOrigin(ctx context.Context, cause countersign.Subject) context.Context {
+	if j := d.job; j != nil {
+		ctx = datasubject.WithTenant(meta.With(ctx, j.Meta), j.Scope.EventStore, j.Scope.Namespace)
+	}
+	return countersign.WithCause(d.withLabel(ctx), cause)
+}
+
+// withLabel returns a context with the data subject that the handler has named for the delivery, or will name. The
+// delivery keeps that, because its dead letter can be stored after the try. Until then, a job has its own subject.
+func (d *delivery) withLabel(ctx context.Context) context.Context {
+	label := datasubject.Of(ctx)
+	if j := d.job; j != nil {
+		label = datasubject.LabelToPassOn(j.Label, j.Scope.EventStore, j.Scope.Namespace)
+	}
+	return datasubject.WithSlot(ctx, label, &d.dataSubject)
+}
+
+// restoreSubject names the data subject that is stored with a delivery's evidence, because its handler may not run
+// again. ctx must come from [delivery.withLabel].
+func restoreSubject(ctx context.Context, admitted Admitted) {
+	if stored := datasubject.Parse(admitted.Label); stored.Subject != "" {
+		datasubject.SlotOf(ctx).Fill(datasubject.Label{Subject: stored.Subject, Tenant: datasubject.Of(ctx).Tenant})
+	}
+}
+
+// withTenant returns the logger for lines about the delivery. If that is a job, they name its tenant.
+func (d *delivery) withTenant(log *slog.Logger) *slog.Logger {
+	if d.job != nil {
+		return jobhost.WithTenant(log, d.job.Scope)
+	}
+	return log
+}
+
+// A heldDelivery is a delivery whose answers go through the loop that holds it. The loop holds all deliveries of
+// [Once], and those of a gate that a broker can lose or must keep in order. It implements [receiver.Handler].
+type heldDelivery struct {
+	receiver.Held
+	*delivery
+	consumer *consumer
+
+	logContext logging.Context // the context that the handler of Once has in the current try
+	handledAs  string          // the key that the handler of Once got
+	failures   int             // of that handler, with this delivery
+	errorText  string          // of its latest failure, for the dead letter
+	isSpared   bool            // it is the replay of a letter to which the watermark of that handler does not apply
+
+	hasTriedToEnd bool // see [task.skipLastDelivery]
+}
+
+func newHeldDelivery(c *consumer, original Delivery, m Message) *heldDelivery {
+	h := &heldDelivery{delivery: newDelivery(original, m), consumer: c, handledAs: m.Key}
+	h.hold, h.broker = h, h
 	return h
 }
 
@@ -51,7 +125,7 @@ func (h *heldDelivery) Try(ctx context.Context) {
 	if h.message.needsTurn() { // it is needed again if the handler changes it and fails
 		h.message.Payload = bytes.Clone(payload)
 	}
-	h.consumer.handle(ctx, h)
+	h.consumer.handle(ctx, h.delivery)
 	h.message.Payload = payload
 }
 
@@ -59,52 +133,18 @@ func (h *heldDelivery) CountTry() { h.message.ReceiveCount = max(h.message.Recei
 
 func (h *heldDelivery) SetDeadline(deadline time.Time) { h.message.Deadline = deadline }
 
+func (h *heldDelivery) MustStay(ctx context.Context, isOutage bool) bool {
+	return h.consumer.recorder.mustStay(ctx, h, isOutage)
+}
+
 func (h *heldDelivery) Retire(ctx context.Context, reason string) error {
-	return h.consumer.retire(withLabel(ctx, h), h, Exhausted, reason)
+	return h.consumer.retire(h.withLabel(ctx), h, Exhausted, reason)
 }
 
 func (h *heldDelivery) StoreCopy(ctx context.Context) error {
-	return h.consumer.recorder.storeCopy(withLabel(ctx, h), h)
+	return h.consumer.recorder.storeCopy(h.withLabel(ctx), h)
 }
 
 func (h *heldDelivery) ID() string { return keys.Identity(h.message.ID) }
 
 func (h *heldDelivery) Subject() countersign.Subject { return h.consumer.subjectOf(h.message) }
-
-// withOrigin returns the context for all functions of the user that are called for a delivery. What they record or send has this
-// cause. If the delivery is a job, what they send belongs to its tenant, and has its metadata.
-func withOrigin(ctx context.Context, cause countersign.Subject, d Delivery) context.Context {
-	if j := jobOf(d); j != nil {
-		ctx = datasubject.WithTenant(meta.With(ctx, j.Meta), j.Scope.EventStore, j.Scope.Namespace)
-	}
-	return countersign.WithCause(withLabel(ctx, d), cause)
-}
-
-// withLabel returns a context with the data subject that the handler has named for a delivery, or will name. A held delivery keeps
-// that, because its dead letter can be stored after the try. Until then, a job has its own subject.
-func withLabel(ctx context.Context, d Delivery) context.Context {
-	label := datasubject.Of(ctx)
-	if j := jobOf(d); j != nil {
-		label = datasubject.LabelToPassOn(j.Label, j.Scope.EventStore, j.Scope.Namespace)
-	}
-	if h := heldOf(d); h != nil {
-		return datasubject.WithSlot(ctx, label, &h.dataSubject)
-	}
-	return datasubject.WithSlot(ctx, label, new(datasubject.Slot))
-}
-
-// restoreSubject names the data subject that is stored with a delivery's evidence, because its handler may not run
-// again. ctx must come from [withLabel].
-func restoreSubject(ctx context.Context, admitted Admitted) {
-	if stored := datasubject.Parse(admitted.Label); stored.Subject != "" {
-		datasubject.SlotOf(ctx).Fill(datasubject.Label{Subject: stored.Subject, Tenant: datasubject.Of(ctx).Tenant})
-	}
-}
-
-// withTenantOf returns the logger for lines about a delivery. If that is a job, they name its tenant.
-func withTenantOf(log *slog.Logger, d Delivery) *slog.Logger {
-	if j := jobOf(d); j != nil {
-		return jobhost.WithTenant(log, j.Scope)
-	}
-	return log
-}

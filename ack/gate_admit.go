@@ -8,8 +8,98 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack/internal/keys"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
+
+// admit has the ledger record the delivery. The verdict is to go on if the task has reserved the record, or if only the
+// broker's answer is left to do.
+func (t *task) admit() verdict {
+	if v := t.findKey(); v.next != goOn {
+		return v
+	}
+	if v := t.skipLastDelivery(); v.next != goOn {
+		return v
+	}
+	return t.admitUnderKey()
+}
+
+func (t *task) admitUnderKey() verdict {
+	req := t.admission()
+	var first *callResult
+	if t.c.Effect == LocalAtomic && t.message.ReceiveCount == 1 && req.Malformed == "" && !t.delivery.isReplay {
+		first = t.tryFirst(req)
+		switch {
+		case t.takeCommitted():
+			return verdict{next: goOn}
+		case errors.Is(first.err, runner.ErrStuck):
+			return t.abandon()
+		}
+		t.stopRenewing()
+	}
+	t.asked = time.Now()
+	admitted, err := repeat.WhileUnknown(t.running, repeats, func() (Admitted, error) {
+		return t.ledger.AdmitDelivery(t.running, req)
+	})
+	if err != nil {
+		return t.failAdmission(err)
+	}
+	t.record = admitted.Record
+	restoreSubject(t.stopped, admitted)
+	switch decision := Decide(t.record); {
+	case admitted.Refused == OtherPublication:
+		t.useKey(t.message.secondKey())
+		return t.admitUnderKey()
+	case admitted.Refused == OtherVersion: // a newer worker can compare it
+		const reason = "this worker doesn't know the version of the fingerprint"
+		return verdict{next: sendNack, reason: reason, delay: t.c.pause(t.message.ReceiveCount)}
+	case admitted.Refused != "":
+		return t.refuse(admitted.Refused, reasonOfRefusal(req, admitted))
+	case t.isOwner():
+		return t.beginReservation(decision, first)
+	case decision.Acknowledge, decision.Next == KeepTerminal: // its work has ended, whoever has reserved it
+		return verdict{next: goOn}
+	}
+	return postpone(reasonReserved, max(t.record.LeaseUntil.Sub(t.record.AsOf), 0)+time.Second)
+}
+
+// failAdmission gives the message back after an error of the ledger. That is safe: the handler was not called, or its
+// effect and the evidence commit together.
+func (t *task) failAdmission(err error) verdict {
+	if t.delivery.isOutageLogged() {
+		t.log.WarnContext(t.ctx, "ack: a message was not admitted", "error", err)
+	}
+	return t.postponeForOutage()
+}
+
+// beginReservation follows an admission that has reserved the record. first is the result of [task.tryFirst], or nil.
+func (t *task) beginReservation(decision Decision, first *callResult) verdict {
+	t.version.Store(t.record.FencingVersion)
+	t.keepRenewing()
+	switch {
+	case first != nil && !first.foundRecord() && !decision.Acknowledge && t.record.Attempt == t.owner:
+		return t.recordResult(*first) // the failed try is the attempt that the admission has begun
+	case decision.Next == RetryOrEnd: // this delivery is the retry, so giving it back would never end
+		return t.attempt()
+	}
+	return verdict{next: goOn}
+}
+
+// tryFirst calls the handler for a message that was never delivered before. Its admission, its effect and its evidence
+// commit in one transaction: see [Atomic]. If the handler fails, or if the ledger knows the message already, nothing is
+// written, and an ordinary admission must follow.
+func (t *task) tryFirst(req AdmitDelivery) *callResult {
+	t.asked = time.Now()
+	t.keepRenewing()
+	result := t.call(&Attempt{Message: t.message, Number: 1, task: t, first: &req}, t.callLimit())
+	return &result
+}
+
+// foundRecord reports whether a first try has ended because the ledger knows the message. That is no failed attempt.
+func (r callResult) foundRecord() bool {
+	refused, ok := errors.AsType[*RefusedError](r.err)
+	return ok && refused.Event == Admit
+}
 
 // admission returns the request that admits the message.
 func (t *task) admission() AdmitDelivery {
@@ -43,30 +133,6 @@ const warnOfMissingTime = "ack: a message has no time of publication, so the gat
 func (t *task) keepForEver(req *AdmitDelivery) {
 	req.Terms.KeepFor = 0
 	t.timeWarning.Do(func() { t.log.WarnContext(t.ctx, warnOfMissingTime, "gate", t.c.OperationScope) })
-}
-
-// tryFirst handles a message that was never delivered before. Its admission, its effect and its evidence commit in one transaction:
-// see [Atomic]. If the handler fails, or if the ledger knows the message already, nothing is written. Then tryFirst returns a function
-// that goes on with the message after an ordinary AdmitDelivery.
-func (t *task) tryFirst(req AdmitDelivery) (answer func() bool) {
-	t.asked = time.Now()
-	t.runWithLease(func() {
-		e, err := t.call(&Attempt{Message: t.message, Number: 1, task: t, first: &req}, t.callLimit())
-		known, _ := errors.AsType[*RefusedError](err)
-		switch {
-		case t.take():
-			for t.proceed() {
-				continue
-			}
-		case errors.Is(err, runner.ErrStuck):
-			t.abandon()
-		case known != nil && known.Event == Admit:
-			answer = t.proceed
-		default:
-			answer = func() bool { return t.answer(e, err) }
-		}
-	})
-	return answer
 }
 
 // reasonOfRefusal returns the reason of a delivery that a gate has not admitted. It begins with the refusal's word.

@@ -14,53 +14,52 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 )
 
-// refuse ends a delivery that was not admitted. The ledger knows it.
-func (t *task) refuse(why Refusal, reason string) {
-	if t.replayed != nil {
+// A gate rejects a message that the ledger has refused, or that nobody may try again. The ledger knows that before, so
+// a crash only repeats the following steps:
+//
+//  1. The contract's DeadLetter is called, if there is one.
+//  2. The store keeps the body, unless DeadLetter or the broker does, or the user wants it dropped.
+//  3. The broker is told.
+//
+// Until then, a failing message has a provisional letter in the store, in case its broker deletes it.
+
+// refuse decides the end of a delivery that the ledger has not admitted.
+func (t *task) refuse(why Refusal, reason string) verdict {
+	if t.delivery.isReplay { // it has its letter
 		t.log.ErrorContext(t.ctx, refusedReplayLine, "refusal", why, "reason", reason)
-		t.replayed.refusal = why
-		t.replayed.reason = reason
-		return
+		return verdict{next: sendNothing, reason: reason, refusal: why}
 	}
 	t.log.ErrorContext(t.ctx, refusedLine, "refusal", why, "reason", reason)
 	id, err := t.callDeadLetter(reason)
 	if err != nil {
-		t.postpone(reason, t.c.pause(t.message.ReceiveCount))
-		return
+		return postpone(reason, t.c.pause(t.message.ReceiveCount))
 	}
-	t.reject(reason, id != "")
+	v := t.secureBody(reason, id != "")
+	v.refusal = why
+	return v
 }
 
-// rejectFailed ends a delivery that nobody may try again.
-func (t *task) rejectFailed() {
-	if t.replayed != nil && t.replayed.needsReopening() {
-		return
+// giveUp decides the end of a delivery that nobody may try again.
+func (t *task) giveUp() verdict {
+	if t.needsReopening() {
+		return verdict{next: sendNothing}
 	}
 	reason := t.record.Reason
 	t.log.ErrorContext(t.ctx, "ack: a message is given up", "reason", reason)
 	id := t.record.Evidence
 	if id == "" {
 		var err error
-		id, err = t.callDeadLetter(reason)
-		if owner := t.record.Owner; err == nil && id != "" && owner != "" { // also if it is gone: nothing can happen any more
-			_, err = repeat.WhileUnknown(t.ctx, repeats, func() (Recorded, error) {
-				return t.ledger.RecordEvidence(t.ctx, RecordEvidence{Key: t.key, Owner: owner, FencingVersion: t.record.FencingVersion, Steps: []Step{{Event: DeadLettered, Value: id}}})
-			})
+		if id, err = t.callDeadLetter(reason); err == nil {
+			err = t.recordDeadLetter(id)
 		}
 		if err != nil {
-			t.postpone(reason, t.c.pause(t.message.ReceiveCount))
-			return
+			return postpone(reason, t.c.pause(t.message.ReceiveCount))
 		}
 	}
-	if t.replayed != nil { // its letter stays, and no broker waits for an answer
-		return
+	if t.delivery.isReplay { // it has its letter
+		return verdict{next: sendNothing}
 	}
-	isLetterFinal := id == "" && t.message.Keeper == KeptByStore
-	if t.reject(reason, id != "") && t.needsProvisionalLetter() && !isLetterFinal {
-		if err := t.dropProvisional(t.stopped, t.message); err != nil {
-			t.log.WarnContext(t.ctx, "ack: the records of a refused message are not complete", "error", err)
-		}
-	}
+	return t.secureBody(reason, id != "")
 }
 
 // callDeadLetter calls the contract's DeadLetter.
@@ -79,39 +78,59 @@ func (t *task) callDeadLetter(reason string) (id string, err error) {
 	return id, nil
 }
 
-// reject tells the broker once the body is safe, and reports whether that has worked. isKept says that the contract's DeadLetter
-// has the body.
-func (t *task) reject(reason string, isKept bool) bool {
+// recordDeadLetter records the id that the contract's DeadLetter has returned, if any. It acts for the record's last
+// owner, which can be another task: nothing can happen to a message that is given up.
+func (t *task) recordDeadLetter(id string) error {
+	if id == "" || t.record.Owner == "" {
+		return nil
+	}
+	req := RecordEvidence{
+		Key: t.key, Owner: t.record.Owner, FencingVersion: t.record.FencingVersion,
+		Steps: []Step{{Event: DeadLettered, Value: id}},
+	}
+	_, err := repeat.WhileUnknown(t.ctx, repeats, func() (Recorded, error) { return t.ledger.RecordEvidence(t.ctx, req) })
+	return err
+}
+
+// secureBody decides to reject the message once its body is safe. isKept says that the contract's DeadLetter has it.
+func (t *task) secureBody(reason string, isKept bool) verdict {
 	if !isKept && t.message.Keeper == KeptByStore {
 		err := t.keepLetter(reason)
 		switch {
 		case port.IsHidden(err):
-			t.postpone(reason, LongestRetry)
-			return false
+			return postpone(reason, LongestRetry)
 		case err != nil:
-			t.nackForOutage()
-			return false
+			return t.postponeForOutage()
 		}
 	}
+	return verdict{next: sendReject, reason: reason, isBodyKept: isKept}
+}
+
+// reject tells the broker. If the broker's destination doesn't take the body, the store keeps it.
+func (t *task) reject(v verdict) {
 	rejecting := t.ctx
 	switch {
-	case isKept:
+	case v.isBodyKept:
 		rejecting = withLetterFallback(t.ctx, t.log, func(context.Context) error { return nil })
 	case t.message.Keeper.allowsBody():
-		rejecting = withLetterFallback(t.ctx, t.log, func(context.Context) error { return t.keepLetter(reason) })
+		rejecting = withLetterFallback(t.ctx, t.log, func(context.Context) error { return t.keepLetter(v.reason) })
 	}
-	err := receiver.CallBroker(rejecting, func(ctx context.Context) error { return t.delivery.Reject(ctx, reason) })
+	err := receiver.CallBroker(rejecting, func(ctx context.Context) error { return t.delivery.broker.Reject(ctx, v.reason) })
 	t.logBrokerError(err)
-	isLastChance := heldOf(t.delivery) != nil && heldOf(t.delivery).MayNotComeAgain(0)
-	if err != nil && isLastChance && !isKept && t.message.Keeper == KeptByBroker {
-		_ = t.keepLetter(reason)
+	isLetterFinal := !v.isBodyKept && t.message.Keeper == KeptByStore
+	switch {
+	case err != nil && t.delivery.isLastChance() && !v.isBodyKept && t.message.Keeper == KeptByBroker:
+		_ = t.keepLetter(v.reason)
+	case err == nil && v.refusal == "" && t.needsProvisionalLetter() && !isLetterFinal:
+		if err := t.dropProvisional(t.stopped, t.message); err != nil {
+			t.log.WarnContext(t.ctx, "ack: the records of a refused message are not complete", "error", err)
+		}
 	}
-	return err == nil
 }
 
 // letter returns the dead letter of the task's message.
 func (t *task) letter(reason string) deadletter.Letter {
-	letter := t.newLetter(t.delivery, reason)
+	letter := t.newLetter(t.delivery, t.message, reason)
 	letter.Content.ErrorText = t.errorText
 	return letter
 }
@@ -143,44 +162,43 @@ func (t *task) storeProvisionalLetter(reason string) {
 // needsProvisionalLetter reports whether the body is wanted, and the broker can lose it. A contract's DeadLetter keeps bodies out of
 // the database, unless the broker is known to delete them.
 func (t *task) needsProvisionalLetter() bool {
-	if t.replayed != nil || t.c.DeadLetter != nil && t.message.ExpiresAt.IsZero() {
+	if t.delivery.isReplay || t.c.DeadLetter != nil && t.message.ExpiresAt.IsZero() {
 		return false
 	}
-	return t.message.Keeper.allowsBody() && canVanish(t.delivery)
+	return t.message.Keeper.allowsBody() && t.delivery.canVanish()
 }
 
 func (g *Gate) dropProvisional(ctx context.Context, m Message) error {
 	return g.letters.DropProvisional(ctx, keys.Refusal(g.c.OperationScope, m.Key, m.ID), sha256.Sum256(m.Payload))
 }
 
-func (g *Gate) newLetter(d Delivery, reason string) deadletter.Letter {
-	m := d.Message()
-	content := contentOf(d)
-	content.Received = receivedOf(d, content)
-	return newLetter(keys.Refusal(g.c.OperationScope, m.Key, m.ID), m, content, reason, g.c.Retention.Evidence)
+// newLetter returns the dead letter of a delivery. m is its message under the key of its record.
+func (g *Gate) newLetter(d *delivery, m Message, reason string) deadletter.Letter {
+	return newLetter(keys.Refusal(g.c.OperationScope, m.Key, m.ID), m, d.letterContent(), reason, g.c.Retention.Evidence)
 }
 
-// The next four methods are those of a recorder for refused messages. An exhausted message is not given up, and its effect may be in doubt. So they leave
-// its record alone, and call the contract's DeadLetter only if nobody else keeps the body.
+// The remaining methods make a gate a [recorder]. The loop calls them for a message that has used up its deliveries or
+// its time at the broker. Such a message is not given up, and its effect may be in doubt. So they leave its record
+// alone, and call the contract's DeadLetter only if nobody else keeps the body.
 
 func (g *Gate) storeRefusal(ctx context.Context, h *heldDelivery, _ Keeper, why Refusal, reason string) error {
-	d, err := g.withStoredKey(ctx, h)
+	m, err := g.withStoredKey(ctx, h.message)
 	if err != nil {
 		return err
 	}
-	req := newRefusal(g.c.OperationScope, d.Message(), why, reason)
+	req := newRefusal(g.c.OperationScope, m, why, reason)
 	req.Terms.KeepFor = g.c.Retention.Evidence
 	admitted, err := g.ledger.AdmitDelivery(ctx, req)
-	restoreSubject(withLabel(ctx, h), admitted)
+	restoreSubject(h.withLabel(ctx), admitted)
 	return err
 }
 
 func (g *Gate) storeLetter(ctx context.Context, h *heldDelivery, reason string) error {
-	d, err := g.withStoredKey(ctx, h)
+	m, err := g.withStoredKey(ctx, h.message)
 	if err != nil {
 		return err
 	}
-	_, err = g.letters.Keep(ctx, g.newLetter(d, reason))
+	_, err = g.letters.Keep(ctx, g.newLetter(h.delivery, m, reason))
 	return err
 }
 
@@ -188,13 +206,13 @@ func (g *Gate) dropBody(ctx context.Context, h *heldDelivery, reason string) err
 	if g.c.DeadLetter == nil {
 		return nil
 	}
-	d, err := g.withStoredKey(ctx, h)
+	m, err := g.withStoredKey(ctx, h.message)
 	if err != nil {
 		return err
 	}
-	cause := countersign.NewSubject(countersign.DeliverySubject, g.c.key(d.Message()))
-	err = runner.CallAside(withOrigin(ctx, cause, d), DefaultTimeout, func(ctx context.Context) error {
-		_, err := g.c.DeadLetter(ctx, d.Message(), reason)
+	cause := countersign.NewSubject(countersign.DeliverySubject, g.c.key(m))
+	err = runner.CallAside(h.withOrigin(ctx, cause), DefaultTimeout, func(ctx context.Context) error {
+		_, err := g.c.DeadLetter(ctx, m, reason)
 		return err
 	})
 	if err != nil { // the store may not have the body, so the message waits for the next try
@@ -204,22 +222,22 @@ func (g *Gate) dropBody(ctx context.Context, h *heldDelivery, reason string) err
 }
 
 func (g *Gate) forgetFailures(ctx context.Context, h *heldDelivery) error {
-	d, err := g.withStoredKey(ctx, h)
+	m, err := g.withStoredKey(ctx, h.message)
 	if err != nil {
 		return err
 	}
-	return g.dropProvisional(ctx, d.Message())
+	return g.dropProvisional(ctx, m)
 }
 
 func (g *Gate) storeCopy(ctx context.Context, h *heldDelivery) error {
 	if g.c.DeadLetter != nil && h.message.ExpiresAt.IsZero() { // as for a failing message
 		return nil
 	}
-	d, err := g.withStoredKey(ctx, h)
+	m, err := g.withStoredKey(ctx, h.message)
 	if err != nil {
 		return err
 	}
-	return g.failures.KeepProvisional(ctx, "", g.newLetter(d, reasonCopy))
+	return g.failures.KeepProvisional(ctx, "", g.newLetter(h.delivery, m, reasonCopy))
 }
 
 func (g *Gate) sweepCopies() { g.failures.WakeSweep() }

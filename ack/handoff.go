@@ -12,7 +12,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
 )
 
@@ -101,16 +100,16 @@ const (
 )
 
 // awaitPublication waits until a relay has published the effect, or until the time of the reservation is over.
-func (t *task) awaitPublication() bool {
+func (t *task) awaitPublication() verdict {
 	for pause := firstPoll; ; pause = min(2*pause, longestPoll) {
 		f, err := t.lookUp(t.ctx, t.record)
 		switch {
 		case errors.Is(err, errEffectMissing):
-			return t.recordWithRetry(Step{Event: ResponseLost, Value: errEffectMissing.Error()}) == nil
+			return t.store(Step{Event: ResponseLost, Value: errEffectMissing.Error()})
 		case f.Evidence != "":
-			return t.recordWithRetry(t.c.confirmationSteps(Step{Event: Evidenced, Value: f.Evidence}, "")...) == nil
+			return t.store(t.c.confirmationSteps(Step{Event: Evidenced, Value: f.Evidence}, "")...)
 		case f.Absent:
-			return t.recordWithRetry(Step{Event: Denied, Value: t.c.redactText(f.Reason)}) == nil
+			return t.store(Step{Event: Denied, Value: t.c.redactText(f.Reason)})
 		}
 		t.progress.Store(true)
 		if runner.Sleep(t.ctx, pause) != nil {

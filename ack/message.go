@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/deadletter"
 )
 
@@ -115,6 +116,9 @@ func (h Headers) clone() Headers {
 func (m Message) keyIsPosition() bool {
 	return m.IDIsPosition && m.Key != "" && m.Key == m.ID && !m.PublishedAt.IsZero()
 }
+
+// secondKey returns the key of a message whose position another message has had before.
+func (m Message) secondKey() string { return keys.Second(m.Key, m.PublishedAt) }
 
 // A sender can give two kinds of messages one id and one payload, such as "paid" and "cancelled" of an order. But a
 // retry queue can also change the subject of a single message, and with it the kind. Nobody but the operator can tell

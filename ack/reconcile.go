@@ -50,25 +50,25 @@ func (g *Gate) lookUp(ctx context.Context, r Record) (Finding, error) {
 }
 
 // reconcile looks up an effect whose outcome is unknown.
-func (t *task) reconcile() bool {
+func (t *task) reconcile() verdict {
 	if t.record.State == Reserved && t.record.isHarmless() {
 		const reason = "the reservation had ended before the ledger answered"
 		return t.giveBack(reason, t.outagePause(1), Step{Event: Interrupted, Value: reason})
 	}
 	if t.record.State != EffectIndeterminate {
-		return t.recordWithRetry(Step{Event: ResponseLost}) == nil
+		return t.store(Step{Event: ResponseLost})
 	}
 	f, _ := t.lookUp(t.ctx, t.record)
 	return t.recordFinding(f)
 }
 
-// recordFinding follows the look-up of an indeterminate effect. It returns false when the delivery has ended.
-func (t *task) recordFinding(f Finding) bool {
+// recordFinding follows the look-up of an indeterminate effect.
+func (t *task) recordFinding(f Finding) verdict {
 	switch {
 	case f.Evidence != "":
-		return t.recordWithRetry(t.c.confirmationSteps(Step{Event: Found, Value: f.Evidence}, "")...) == nil
+		return t.store(t.c.confirmationSteps(Step{Event: Found, Value: f.Evidence}, "")...)
 	case f.Absent:
-		return t.recordWithRetry(Step{Event: Absent}) == nil
+		return t.store(Step{Event: Absent})
 	}
 	level := slog.LevelInfo
 	if t.record.Attempt == t.owner || t.foundOpen { // this delivery has made it uncertain, or is the first to notice

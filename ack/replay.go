@@ -34,18 +34,19 @@ type ReplaySource interface {
 	DecodeLetter(e Envelope) (Message, error)
 }
 
-// receivedOf returns what a letter keeps of the message that its handler got. content is that of the same delivery.
-func receivedOf(d Delivery, content deadletter.Content) *deadletter.Received {
-	m := d.Message()
-	_, hasEnvelope := originalOf(d).(EnvelopeDelivery)
-	return &deadletter.Received{
-		Kind: []byte(m.Kind), Subject: []byte(m.Subject), OrderKey: []byte(m.OrderKey),
-		Traceparent: []byte(m.Traceparent), Tracestate: []byte(m.Tracestate),
-		Nanosecond: m.PublishedAt.Nanosecond(), IDIsPosition: m.IDIsPosition, OrderedBySource: m.OrderedBySource,
-		HasEmptyBody: content.Body != nil && len(content.Body) == 0,
-		HasAddedKind: !hasEnvelope && len(content.Headers) > len(m.Headers),
-	}
+// A replayedLetter is a dead letter in the place of a delivery. No broker waits for its answer.
+type replayedLetter struct {
+	message  Message
+	envelope Envelope
 }
+
+func (l *replayedLetter) Message() Message   { return l.message }
+func (l *replayedLetter) Envelope() Envelope { return l.envelope }
+
+func (*replayedLetter) Ack(context.Context) (bool, error)                 { return true, nil }
+func (*replayedLetter) Nack(context.Context, string, time.Duration) error { return nil }
+func (*replayedLetter) Extend(context.Context) error                      { return nil }
+func (*replayedLetter) Reject(context.Context, string) error              { return nil }
 
 // envelopeOfLetter returns the envelope as the source has given it.
 func envelopeOfLetter(c deadletter.Content) Envelope {
@@ -150,7 +151,8 @@ func (c *onceConsumer[Answer, T]) replay(
 	}
 	limited, cancel := context.WithTimeout(ctx, c.options.MaxExtension) // a handler that hangs would hold up all other letters
 	defer cancel()
-	d := &heldDelivery{message: m, handledAs: m.Key, isSpared: letter.IsSpared}
+	d := newHeldDelivery(c.consumer, &replayedLetter{message: m}, m)
+	d.isSpared = letter.IsSpared
 	tried := c.tryTwice(limited, d)
 	why, reason := refusalOf(tried.err)
 	switch {
@@ -163,7 +165,7 @@ func (c *onceConsumer[Answer, T]) replay(
 	case tried.isOwnFailure():
 		text := Contract{}.redact(tried.err)
 		c.logFailure(ctx, d, "kept as a dead letter", tried, text)
-		label := datasubject.Of(withLabel(ctx, d))
+		label := datasubject.Of(d.withLabel(ctx))
 		return deadletter.Result{Failure: text, ErrorText: c.options.errorTextOf(tried.err, Contract{}), Label: label}, nil
 	case tried.wasCancelled: // its error can be the handler's
 		return deadletter.Result{}, context.Canceled
