@@ -23,11 +23,13 @@ const (
 
 // Defaults of a [Contract].
 const (
-	DefaultLease   = 30 * time.Second
-	FirstRetry     = time.Second
-	LongestRetry   = 10 * time.Minute
-	DefaultTimeout = 10 * time.Second // of a look-up
+	DefaultLease = 30 * time.Second
+	FirstRetry   = time.Second
+	LongestRetry = 10 * time.Minute
 )
+
+// callbackTimeout is how long a contract's Lookup, DeadLetter and Fingerprints, and a source's DecodeLetter can run.
+const callbackTimeout = 10 * time.Second
 
 // A Contract says what messages must cause, how that is proved, and what happens if it can't be. Once it is in use, raise Version
 // with each change. A call without an answer is judged by the [Terms] under which it was made. A message on which nothing is open
@@ -41,6 +43,7 @@ type Contract struct {
 	// Fingerprints return the fields of a message that say what it asks for, by version. New messages get the highest version.
 	// Keep a version until no message in flight has it. If the function of the highest version
 	// returns an error, the message is malformed. Nil takes the whole payload, as version 1.
+	// There can be 16 versions at a time.
 	Fingerprints map[uint32]func(m Message) ([]string, error)
 	// SchemaVersions are those that the handler understands. Nil is all.
 	SchemaVersions []uint32
@@ -69,7 +72,7 @@ type Contract struct {
 	// the same message. If it is nil or returns no id, the message's [Keeper] keeps the body.
 	DeadLetter func(ctx context.Context, m Message, reason string) (id string, err error)
 
-	// Lookup asks the system that decides what has become of an effect. Nil if it can't be asked.
+	// Lookup asks the system that decides what has become of an effect. It has ten seconds. Nil if it can't be asked.
 	//
 	// A call that an earlier version has made under [ExternalWithoutLookup] had no key. Lookup then gets a ProviderKey
 	// that no call has had, and only its evidence counts. After Absent, the call stays in doubt for an operator.
@@ -146,7 +149,7 @@ func (c Contract) Validate() error {
 	addErrorIf(c.RequiredEffect == "", "RequiredEffect", "is missing: what must have happened?")
 	addErrorIf(c.Effect.check() != nil, "Effect", "is none of the shapes")
 	addErrorIf(c.EvidenceSource == "", "EvidenceSource", "is missing: which system decides whether the effect has happened?")
-	addErrorIf(len(c.Fingerprints) > MaxFingerprints, "Fingerprints", fmt.Sprintf("are more than %d", MaxFingerprints))
+	addErrorIf(len(c.Fingerprints) > maxFingerprints, "Fingerprints", fmt.Sprintf("are more than %d", maxFingerprints))
 	for version, f := range c.Fingerprints {
 		addErrorIf(f == nil, "Fingerprints", fmt.Sprintf("have no function for version %d", version))
 	}

@@ -17,6 +17,8 @@ type Fingerprint struct {
 	Sum     [32]byte `json:"sum"`
 }
 
+const maxFingerprints = 16 // of a delivery
+
 // FingerprintOf returns the fingerprint of fields under a version.
 func FingerprintOf(version uint32, fields ...string) Fingerprint {
 	h := sha256.New()

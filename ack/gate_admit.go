@@ -109,7 +109,7 @@ func (t *task) admission() AdmitDelivery {
 		Terms: t.c.terms(), Owner: t.owner, Attempt: t.owner, KeyIsPosition: m.keyIsPosition(), KindSum: m.kindSum(),
 	}
 	var err error
-	runner.Call(t.ctx, DefaultTimeout, &err, func(context.Context) error {
+	runner.Call(t.ctx, callbackTimeout, &err, func(context.Context) error {
 		req.Fingerprints, req.Malformed = t.c.fingerprints(m)
 		return nil
 	})

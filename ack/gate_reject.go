@@ -67,7 +67,7 @@ func (t *task) callDeadLetter(reason string) (id string, err error) {
 	if t.c.DeadLetter == nil {
 		return "", nil
 	}
-	err = runner.CallAside(t.ctx, DefaultTimeout, func(ctx context.Context) (err error) {
+	err = runner.CallAside(t.ctx, callbackTimeout, func(ctx context.Context) (err error) {
 		id, err = t.c.DeadLetter(ctx, t.message, reason)
 		return err
 	})
@@ -211,7 +211,7 @@ func (g *Gate) dropBody(ctx context.Context, h *heldDelivery, reason string) err
 		return err
 	}
 	cause := countersign.NewSubject(countersign.DeliverySubject, g.c.key(m))
-	err = runner.CallAside(h.withOrigin(ctx, cause), DefaultTimeout, func(ctx context.Context) error {
+	err = runner.CallAside(h.withOrigin(ctx, cause), callbackTimeout, func(ctx context.Context) error {
 		_, err := g.c.DeadLetter(ctx, m, reason)
 		return err
 	})

@@ -76,8 +76,8 @@ func (r AdmitDelivery) Check() error {
 		return valid.Text("reason", r.Malformed, MaxReasonBytes)
 	case len(r.Fingerprints) == 0:
 		return &countersign.MalformedError{Field: "fingerprint", Reason: "is missing"}
-	case len(r.Fingerprints) > MaxFingerprints:
-		return &countersign.LimitError{Field: "fingerprints", Unit: "items", Limit: MaxFingerprints, Actual: int64(len(r.Fingerprints))}
+	case len(r.Fingerprints) > maxFingerprints:
+		return &countersign.LimitError{Field: "fingerprints", Unit: "items", Limit: maxFingerprints, Actual: int64(len(r.Fingerprints))}
 	case r.Attempt != "" && r.Owner == "":
 		return &countersign.MalformedError{Field: "attempt", Reason: "needs an owner"}
 	case r.ReceiveCount < 0:

@@ -14,7 +14,7 @@ type RecordEvidence struct {
 	Key            string
 	Owner          string // who has reserved the message
 	FencingVersion uint64 // of that reservation
-	Steps          []Step
+	Steps          []Step // 1 to 16
 
 	Operator string // who has decided that by hand, if anybody
 	Reason   string // what they have said
@@ -22,6 +22,8 @@ type RecordEvidence struct {
 	// Job is set by the call of a flow. Leave it zero.
 	Job JobCall `json:",omitzero"`
 }
+
+const maxSteps = 16 // of a request
 
 // A Step is what has happened.
 type Step struct {
@@ -50,8 +52,8 @@ func (r RecordEvidence) Check() error {
 			return err
 		}
 	}
-	if n := len(r.Steps); n == 0 || n > MaxSteps {
-		return &countersign.MalformedError{Field: "steps", Reason: fmt.Sprintf("are %d; there must be 1 to %d", n, MaxSteps)}
+	if n := len(r.Steps); n == 0 || n > maxSteps {
+		return &countersign.MalformedError{Field: "steps", Reason: fmt.Sprintf("are %d; there must be 1 to %d", n, maxSteps)}
 	}
 	for _, s := range r.Steps {
 		if err := s.check(r); err != nil {

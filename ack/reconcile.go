@@ -32,7 +32,7 @@ func (g *Gate) lookUp(ctx context.Context, r Record) (Finding, error) {
 		r.ProviderKey = r.unusedProviderKey()
 	}
 	var f Finding
-	err := runner.CallAside(ctx, DefaultTimeout, func(ctx context.Context) (err error) {
+	err := runner.CallAside(ctx, callbackTimeout, func(ctx context.Context) (err error) {
 		f, err = g.c.Lookup(countersign.WithCause(ctx, countersign.NewSubject(countersign.DeliverySubject, r.Key)), r)
 		return err
 	})

@@ -71,7 +71,7 @@ func decodeLetter(ctx context.Context, s ReplaySource, h deadletter.Head, c dead
 	if c.Key == "" {
 		e.NeedsKey, e.ID, e.PublishedAt = true, h.Delivery, publishedAt(h, c)
 	}
-	err := runner.CallAside(ctx, DefaultTimeout, func(context.Context) (err error) {
+	err := runner.CallAside(ctx, callbackTimeout, func(context.Context) (err error) {
 		decoded, err = s.DecodeLetter(e)
 		return err
 	})

@@ -318,6 +318,7 @@ func pruneEvidence(t suite.T, h suite.Harness) {
 }
 
 func refuseEvidence(t suite.T, h suite.Harness) {
+	const tooManySteps = 17 // see [ack.RecordEvidence]
 	s := session.New(t, h)
 	long := strings.Repeat("x", countersign.MaxIdentityBytes+1)
 	admits := func(change func(r *ack.AdmitDelivery)) ack.AdmitDelivery {
@@ -333,7 +334,7 @@ func refuseEvidence(t suite.T, h suite.Harness) {
 		admits(func(r *ack.AdmitDelivery) { r.Terms.Effect = "other" }), admits(func(r *ack.AdmitDelivery) { r.Terms.Lease = 0 }), admits(func(r *ack.AdmitDelivery) { r.Attempt = "a" }), admits(func(r *ack.AdmitDelivery) { r.Owner = "a\x00" }),
 		admits(func(r *ack.AdmitDelivery) { r.Malformed = strings.Repeat("x", ack.MaxReasonBytes+1) }), admits(func(r *ack.AdmitDelivery) { r.ReceiveCount = -1 }),
 		records(), records(ack.Step{Event: "other"}), records(ack.Step{Event: ack.Intent}), records(ack.Step{Event: ack.Evidenced, Value: long}), records(ack.Step{Event: ack.Denied, Value: "\xff"}), records(ack.Step{Event: ack.AttemptBegun, Value: "a", ProviderKey: long}),
-		records(slices.Repeat([]ack.Step{{Event: ack.Renew}}, ack.MaxSteps+1)...), ack.RecordEvidence{Key: "k", Steps: []ack.Step{{Event: ack.Renew}}},
+		records(slices.Repeat([]ack.Step{{Event: ack.Renew}}, tooManySteps)...), ack.RecordEvidence{Key: "k", Steps: []ack.Step{{Event: ack.Renew}}},
 		ack.ListEvidence{State: ack.Received}, ack.ListEvidence{State: ack.TerminalFailure, Overdue: true}, ack.ListEvidence{Overdue: true, After: "k"},
 		admits(func(r *ack.AdmitDelivery) { r.Refusal = ack.OtherVersion }),
 		ack.ListEvidence{Limit: -1}, ack.ListEvidence{Limit: ack.MaxPageLimit + 1}, ack.ListRefusedDeliveries{Limit: -1}, ack.ListRefusedDeliveries{Key: long}, "", -1,
