@@ -30,6 +30,7 @@ type delivery struct {
 	isReplay bool             // it is a dead letter from the store, so no broker waits for an answer
 
 	dataSubject  datasubject.Slot // see [delivery.withLabel]
+	hasFormerKey bool             // a gate has found its record under its former key
 	wasAttempted atomic.Bool      // the handler of a gate has begun with this delivery
 }
 
@@ -44,6 +45,14 @@ func newDelivery(original Delivery, m Message) *delivery {
 }
 
 func (d *delivery) isJob() bool { return d.job != nil }
+
+// formerKey is [Message.formerKey]. A replay has none, because its letter has stored the key of its record.
+func (d *delivery) formerKey() string {
+	if d.isReplay {
+		return ""
+	}
+	return d.message.formerKey()
+}
 
 // canVanish reports whether a failing message needs a provisional letter, unless the user wants it dropped. A
 // dead-letter destination doesn't replace that: a broker can delete a message to make room, or while no consumer runs.

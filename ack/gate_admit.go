@@ -1,6 +1,7 @@
 package ack
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -15,17 +16,22 @@ import (
 // admit has the ledger record the delivery. The verdict is to go on if the task has reserved the record, or if only the
 // broker's answer is left to do.
 func (t *task) admit() verdict {
-	if v := t.findKey(); v.next != goOn {
+	if v := t.findSecondKey(); v.next != goOn {
 		return v
 	}
+	return t.admitUnderKey(t.delivery.formerKey())
+}
+
+// admitUnderKey admits the delivery under the task's key, and begins again if the ledger points to another one.
+// formerKey is "" if the message has none, or if the task has looked at its record.
+func (t *task) admitUnderKey(formerKey string) verdict {
 	if v := t.skipLastDelivery(); v.next != goOn {
 		return v
 	}
-	return t.admitUnderKey()
-}
-
-func (t *task) admitUnderKey() verdict {
 	req := t.admission()
+	if formerKey != "" {
+		req.FormerKey = t.c.key(t.message.withKey(formerKey))
+	}
 	var first *callResult
 	if t.c.Effect == LocalAtomic && t.message.ReceiveCount == 1 && req.Malformed == "" && !t.delivery.isReplay {
 		first = t.tryFirst(req)
@@ -49,7 +55,14 @@ func (t *task) admitUnderKey() verdict {
 	switch decision := Decide(t.record); {
 	case admitted.Refused == OtherPublication:
 		t.useKey(t.message.secondKey())
-		return t.admitUnderKey()
+		return t.admitUnderKey(formerKey)
+	case admitted.Refused == OtherKey:
+		key, err := t.takeFormerKey(t.running, t.delivery)
+		if err != nil {
+			return t.failAdmission(err)
+		}
+		t.useKey(cmp.Or(key, t.message.Key))
+		return t.admitUnderKey("")
 	case admitted.Refused == OtherVersion: // a newer worker can compare it
 		const reason = "this worker doesn't know the version of the fingerprint"
 		return verdict{next: sendNack, reason: reason, delay: t.c.pause(t.message.ReceiveCount)}
@@ -108,14 +121,7 @@ func (t *task) admission() AdmitDelivery {
 		Request: rand.Text(), Key: t.key, SchemaVersion: m.SchemaVersion, Delivery: keys.Identity(m.ID), ReceiveCount: max(m.ReceiveCount, 0), DeliveryEnds: m.Deadline, PublishedAt: m.PublishedAt,
 		Terms: t.c.terms(), Owner: t.owner, Attempt: t.owner, KeyIsPosition: m.keyIsPosition(), KindSum: m.kindSum(),
 	}
-	var err error
-	runner.Call(t.ctx, callbackTimeout, &err, func(context.Context) error {
-		req.Fingerprints, req.Malformed = t.c.fingerprints(m)
-		return nil
-	})
-	if err != nil {
-		req.Malformed = "the fingerprint can't be made: " + t.c.redact(err)
-	}
+	req.Fingerprints, req.Malformed = t.fingerprints(t.ctx, m)
 	if m.PublishedAt.Add(t.c.Retention.Evidence).Year() > maxYear {
 		req.PublishedAt, req.Malformed = time.Time{}, "it was published too far in the future"
 	}
@@ -123,6 +129,19 @@ func (t *task) admission() AdmitDelivery {
 		t.keepForEver(&req)
 	}
 	return req
+}
+
+// fingerprints is [Contract.fingerprints], but survives a panic in the user's functions.
+func (g *Gate) fingerprints(ctx context.Context, m Message) (fingerprints []Fingerprint, malformed string) {
+	var err error
+	runner.Call(ctx, callbackTimeout, &err, func(context.Context) error {
+		fingerprints, malformed = g.c.fingerprints(m)
+		return nil
+	})
+	if err != nil {
+		return nil, "the fingerprint can't be made: " + g.c.redact(err)
+	}
+	return fingerprints, malformed
 }
 
 const warnOfMissingTime = "ack: a message has no time of publication, so the gate keeps its record for ever, and " +

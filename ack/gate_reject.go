@@ -182,7 +182,7 @@ func (g *Gate) newLetter(d *delivery, m Message, reason string) deadletter.Lette
 // alone, and call the contract's DeadLetter only if nobody else keeps the body.
 
 func (g *Gate) storeRefusal(ctx context.Context, h *heldDelivery, _ Keeper, why Refusal, reason string) error {
-	m, err := g.withStoredKey(ctx, h.message)
+	m, err := g.withStoredKey(ctx, h.delivery)
 	if err != nil {
 		return err
 	}
@@ -194,7 +194,7 @@ func (g *Gate) storeRefusal(ctx context.Context, h *heldDelivery, _ Keeper, why 
 }
 
 func (g *Gate) storeLetter(ctx context.Context, h *heldDelivery, reason string) error {
-	m, err := g.withStoredKey(ctx, h.message)
+	m, err := g.withStoredKey(ctx, h.delivery)
 	if err != nil {
 		return err
 	}
@@ -206,7 +206,7 @@ func (g *Gate) dropBody(ctx context.Context, h *heldDelivery, reason string) err
 	if g.c.DeadLetter == nil {
 		return nil
 	}
-	m, err := g.withStoredKey(ctx, h.message)
+	m, err := g.withStoredKey(ctx, h.delivery)
 	if err != nil {
 		return err
 	}
@@ -222,7 +222,7 @@ func (g *Gate) dropBody(ctx context.Context, h *heldDelivery, reason string) err
 }
 
 func (g *Gate) forgetFailures(ctx context.Context, h *heldDelivery) error {
-	m, err := g.withStoredKey(ctx, h.message)
+	m, err := g.withStoredKey(ctx, h.delivery)
 	if err != nil {
 		return err
 	}
@@ -233,7 +233,7 @@ func (g *Gate) storeCopy(ctx context.Context, h *heldDelivery) error {
 	if g.c.DeadLetter != nil && h.message.ExpiresAt.IsZero() { // as for a failing message
 		return nil
 	}
-	m, err := g.withStoredKey(ctx, h.message)
+	m, err := g.withStoredKey(ctx, h.delivery)
 	if err != nil {
 		return err
 	}

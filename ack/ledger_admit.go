@@ -33,6 +33,9 @@ type AdmitDelivery struct {
 	// KeyIsPosition says that the key is a position in a stream: see [OtherPublication].
 	KeyIsPosition bool
 
+	// FormerKey is a key under which the message may have been admitted before: see [OtherKey].
+	FormerKey string `json:",omitzero"`
+
 	// HasOwnAlarm says that an [Exhausted] message becomes a dead letter that can be replayed, or a quarantined job.
 	// Those raise the alarm, so the store does not note the message as its consumer's latest refusal.
 	HasOwnAlarm bool `json:"-"`
@@ -61,7 +64,7 @@ func (r AdmitDelivery) Check() error {
 	if err := countersign.CheckIdentity("delivery", r.Delivery); err != nil {
 		return err
 	}
-	for _, id := range []struct{ field, id string }{{"request", r.Request}, {"owner", r.Owner}, {"attempt", r.Attempt}} {
+	for _, id := range []struct{ field, id string }{{"former key", r.FormerKey}, {"request", r.Request}, {"owner", r.Owner}, {"attempt", r.Attempt}} {
 		if err := valid.Text(id.field, id.id, countersign.MaxIdentityBytes); err != nil {
 			return err
 		}
@@ -106,6 +109,9 @@ const (
 	// OtherPublication: the key is a position in a stream, and its record belongs to another message that was there. The delivery is
 	// not recorded.
 	OtherPublication Refusal = "other_publication"
+	// OtherKey: the key has no record, but the request's FormerKey has one. The delivery is not recorded. Decide whether
+	// that record is the message's, and repeat the request under one of the two keys.
+	OtherKey Refusal = "other_key"
 	// Exhausted: the message has used up its attempts, its deliveries or its time at the broker without being handled.
 	Exhausted Refusal = "exhausted"
 )

@@ -2,10 +2,12 @@ package ack
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/deadletter"
 )
@@ -33,6 +35,11 @@ type Message struct {
 	ExpiresAt time.Time
 	// KeyIsCustom says that a function of the user has chosen Key, such as the option Key of a source.
 	KeyIsCustom bool
+	// DefaultKey is the Key that the message would have without that function. A source can leave it empty if that is
+	// the header Countersign-Id, or else the ID. A message that has a record under its default key, from before the
+	// function was added, keeps that record and that key. A process without the function can't do the reverse, so it
+	// handles a message again that another process has begun under the new key.
+	DefaultKey string
 	// WasDeadLetter says that the broker marks the message as a dead letter, or as a former one. Its Subject can then
 	// differ from the first one. The headers x-death and Countersign-Reason have the same meaning.
 	WasDeadLetter bool
@@ -120,6 +127,39 @@ func (m Message) keyIsPosition() bool {
 // secondKey returns the key of a message whose position another message has had before.
 func (m Message) secondKey() string { return keys.Second(m.Key, m.PublishedAt) }
 
+// The headers that the library's sources read, or add to a dead letter.
+const (
+	headerID       = "Countersign-Id"
+	headerSenderID = "Countersign-Sender-Id"
+	headerKind     = "Countersign-Kind"
+	headerReason   = "Countersign-Reason"
+)
+
+func (m Message) withKey(key string) Message {
+	m.Key = key
+	return m
+}
+
+// formerKey returns the key that the message had before its source got the option Key. It is "" if that is the same.
+func (m Message) formerKey() string {
+	if !m.KeyIsCustom || m.Key == "" {
+		return ""
+	}
+	former := cmp.Or(m.DefaultKey, m.Headers.Get(headerID), m.ID)
+	if former == m.Key { // a dead letter has its key in the place of the sender's id
+		former = m.Headers.Get(headerSenderID)
+	}
+	if former == m.Key || countersign.CheckIdentity("key", former) != nil {
+		return ""
+	}
+	return former
+}
+
+// isReturning reports whether the message has been a dead letter.
+func (m Message) isReturning() bool {
+	return m.WasDeadLetter || m.Headers.Values("x-death") != nil || m.Headers.Values(headerReason) != nil
+}
+
 // A sender can give two kinds of messages one id and one payload, such as "paid" and "cancelled" of an order. But a
 // retry queue can also change the subject of a single message, and with it the kind. Nobody but the operator can tell
 // these cases apart, so the second message is a conflict: it neither runs nor vanishes.
@@ -130,8 +170,7 @@ const reasonOtherKind = "its key belongs to a message of another kind with the s
 // kindSum returns the hash of the message's kind, or 0 if the kind says nothing about its identity. A user who chooses
 // the key has said what a repetition is. A dead letter returns under any subject. A position names a single message.
 func (m Message) kindSum() int64 {
-	isReturning := m.WasDeadLetter || m.Headers.Values("x-death") != nil || m.Headers.Values("Countersign-Reason") != nil
-	if m.KeyIsCustom || isReturning || m.keyIsPosition() {
+	if m.KeyIsCustom || m.isReturning() || m.keyIsPosition() {
 		return 0
 	}
 	return deadletter.SumOfKind(m.Kind)

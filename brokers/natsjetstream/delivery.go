@@ -45,6 +45,9 @@ func (s *source) delivery(a arrival) (ack.Delivery, error) {
 	m.LastDelivery = config.MaxDeliver > 0 && m.ReceiveCount >= config.MaxDeliver
 	m.Key, m.IDIsPosition = s.keyOrPosition(msg, m.ID)
 	m.KeyIsCustom = s.o.Key != nil
+	if m.KeyIsCustom {
+		m.DefaultKey = cmp.Or(letterKeyOf(msg.Headers()), msg.Headers().Get(jetstream.MsgIDHeader), m.ID)
+	}
 	m.WasDeadLetter = broker.HasReason(allHeaders(msg.Headers()))
 	if s.o.OrderKey != nil {
 		m.OrderKey = s.o.OrderKey(msg)

@@ -244,8 +244,7 @@ func (s *subscription) newMessage(known *settings, received *pubsubpb.ReceivedMe
 	m.MayLeaveEarly = m.ReceiveCount > 0
 	m.IsUnconfirmed = known.isUnconfirmed
 	if known.deadLetter != "" {
-		key := m.Key
-		m.DeadLetter = func(ctx context.Context, reason string) error {
+		m.DeadLetter = func(ctx context.Context, key, reason string) error {
 			return s.publishDeadLetter(ctx, known.deadLetter, msg, key, reason)
 		}
 	}

@@ -111,6 +111,26 @@ func TestGateWithoutAKeyMakesNoCallInTheLastDelivery(t *testing.T) {
 	}
 }
 
+// The call stays in doubt until the message has become a dead letter under the new Key.
+func TestLetterKeepsTheFormerKeyOfItsRecord(t *testing.T) {
+	onModel(t, func(s server) {
+		orders, dead := s.newOrders(20)
+		shop := pulltest.NewShop(s)
+		shop.IsBankSilent.Store(true)
+		stop := shop.StartGate(orders.source(sqs.SourceOptions{}))
+		time.Sleep(5 * time.Second)
+		stop()
+		shop.StartGate(orders.source(keyFromBody))
+		time.Sleep(15 * time.Hour)
+		shop.IsBankSilent.Store(false)
+		time.Sleep(time.Hour) // the reconciler finds the charge
+		assert.True(s, dead.redrive(orders))
+		orders.awaitSize(0)
+		assert.Equal(s, 1, shop.Charges())
+		assert.Zero(s, dead.size())
+	})
+}
+
 func TestGateWithoutAKeyAcknowledgesALastDeliveryThatIsHandled(t *testing.T) {
 	onModel(t, func(s server) {
 		orders, dead := s.newOrders(2)

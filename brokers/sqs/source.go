@@ -216,7 +216,7 @@ func (q *queue) newMessage(s *settings, msg types.Message) pull.Message {
 		return broker.AddOriginal(e, original)
 	}
 	if s.deadLetter != "" {
-		m.DeadLetter = func(ctx context.Context, reason string) error {
+		m.DeadLetter = func(ctx context.Context, key, reason string) error {
 			return q.sendDeadLetter(ctx, s.deadLetter, msg, key, reason)
 		}
 	}

@@ -145,6 +145,9 @@ func (s *source) delivery(msg *message.Message, hasStore bool) (ack.Delivery, er
 	}
 	m.Keeper = broker.Keeper(false, s.o.DropRejected)
 	m.KeyIsCustom = s.o.Key != nil
+	if m.KeyIsCustom && hasStore { // a loop of the user's may compare whole messages
+		m.DefaultKey = defaultKey(msg)
+	}
 	m.WasDeadLetter = broker.HasReason(maps.All(msg.Metadata))
 	if s.o.OrderKey != nil {
 		m.OrderKey = s.o.OrderKey(msg)

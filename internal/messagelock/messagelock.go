@@ -1,4 +1,5 @@
-// Package messagelock declares the private operation with which an HTTP request locks all its ids at once.
+// Package messagelock declares the private operations that look at several ids of one message in one round trip: those
+// of an HTTP request, or the two of a message whose source has got the option Key.
 package messagelock
 
 import (
@@ -11,6 +12,10 @@ import (
 type Port interface {
 	// LockMessages is [once.Tx].LockMessage for several keys, in one round trip. It returns the records that exist.
 	LockMessages(ctx context.Context, req Request) ([]once.Record, error)
+
+	// LockMessageWithFormerID is [once.Tx].LockMessage. If the key has no record, it also returns that of formerID, if
+	// any, without locking it. That record can come together with a retention gap.
+	LockMessageWithFormerID(ctx context.Context, key once.Key, formerID string) (own, former *once.Record, err error)
 }
 
 // A Request names the messages to lock. All keys have PublishedNow.

@@ -70,7 +70,7 @@ type Message struct {
 	Group       string // messages of a group are handled one after another; empty for none
 
 	// DeadLetter copies the message to the destination of its queue's dead-letter policy. It is nil if there is none.
-	DeadLetter func(ctx context.Context, reason string) error
+	DeadLetter func(ctx context.Context, key, reason string) error
 	// Envelope returns the message for a dead letter in the store. If it is nil, that has only the payload.
 	Envelope func() ack.Envelope
 

@@ -76,6 +76,9 @@ func (d *delivery) Reject(ctx context.Context, reason string) error {
 // HasBrokersKey tells a gate that the key is the broker's id, which a redrive from the dead letters changes.
 func (d *delivery) HasBrokersKey() bool { return d.message.Key == d.message.ID }
 
+// SetKey is for a gate that has the record of the message under another key. A dead letter then gets that key.
+func (d *delivery) SetKey(key string) { d.message.Key = key }
+
 // MayLeaveEarly tells a gate that any delivery can be the last one before the broker's policy takes the message.
 func (d *delivery) MayLeaveEarly() bool { return d.message.MayLeaveEarly }
 
@@ -85,7 +88,7 @@ func (d *delivery) CopyToDeadLetters(ctx context.Context, reason string) error {
 	if d.message.DeadLetter == nil {
 		return nil
 	}
-	return d.source.broker.explain("the dead letter was not stored", d.message.DeadLetter(ctx, reason))
+	return d.source.broker.explain("the dead letter was not stored", d.message.DeadLetter(ctx, d.message.Key, reason))
 }
 
 // Nack gives the followers back too, because they must not overtake the message. After its last delivery

@@ -1,9 +1,11 @@
 // Package answer adds to the transaction of [once.Do] what only a consumer knows of a message: its kind, whether its id
-// must outlive its answer, and whether that id is a position in a stream. It touches only the answers of that message.
+// must outlive its answer, whether that id is a position in a stream, and which id it had before. It touches only the
+// answers of that message.
 package answer
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/countersign/countersign"
@@ -19,6 +21,8 @@ type Terms struct {
 	KeepsID    bool  // likewise
 	IsPosition bool  // another message can have had the id before
 	IsSpared   bool  // no answer of its key can have been deleted, however old it is: see [deadletter.Spared]
+
+	Former Former
 }
 
 // ErrOtherKind accompanies a [*once.IDConflictError] if the two messages differ only in their kinds.
@@ -48,6 +52,7 @@ type Tx[T once.Tx] struct {
 
 	terms   Terms
 	foundAs *string
+	former  *once.Record // under the former id, after [Tx.lockOwnID]
 }
 
 // LockMessage returns the record of the message. If that belongs to another kind, the error matches [ErrOtherKind].
@@ -58,7 +63,12 @@ func (t *Tx[T]) LockMessage(ctx context.Context, key once.Key) (record *once.Rec
 	if t.terms.IsPosition {
 		record, err = t.lockPosition(ctx, key)
 	} else {
-		record, err = t.Inner.LockMessage(ctx, key)
+		record, err = t.lockOwnID(ctx, key)
+	}
+	if _, isGap := errors.AsType[*countersign.RetentionGapError](err); record == nil && (err == nil || isGap) {
+		if former, err := t.findFormer(ctx, key); former != nil || err != nil {
+			return former, err
+		}
 	}
 	if record == nil || err != nil {
 		return record, err
@@ -82,7 +92,7 @@ func (t *Tx[T]) RecordAnswer(ctx context.Context, r once.Record) error {
 // The transaction holds the lock of the first key until its commit, so concurrent deliveries choose the same.
 func (t *Tx[T]) lockPosition(ctx context.Context, key once.Key) (*once.Record, error) {
 	// PublishedNow leaves the timestamp of the record alone, and a retention gap to the second look-up.
-	first, err := t.Inner.LockMessage(ctx, once.Key{Handler: key.Handler, ID: key.ID, PublishedNow: true})
+	first, err := t.lockOwnID(ctx, once.Key{Handler: key.Handler, ID: key.ID, PublishedNow: true})
 	if err != nil {
 		return nil, err
 	}

@@ -125,6 +125,7 @@ var refusals = map[ack.Refusal]string{
 	ack.Malformed:        "Nobody can handle it as it is.",
 	ack.OtherVersion:     "Its record has a fingerprint of a version that the worker doesn't know.",
 	ack.OtherPublication: "Its position in the broker belongs to another message.",
+	ack.OtherKey:         "It has a record under the key that it had before.",
 	ack.Exhausted:        "It has used up its attempts or deliveries without being handled. If it is needed, fix the cause and send it again.",
 }
 
