@@ -146,6 +146,8 @@ func (h *heldDelivery) MustStay(ctx context.Context, isOutage bool) bool {
 	return h.consumer.recorder.mustStay(ctx, h, isOutage)
 }
 
+func (h *heldDelivery) IsNextUntried() bool { return h.consumer.recorder.isNextUntried(h) }
+
 func (h *heldDelivery) Retire(ctx context.Context, reason string) error {
 	return h.consumer.retire(h.withLabel(ctx), h, Exhausted, reason)
 }

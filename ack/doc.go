@@ -52,7 +52,9 @@
 // fails, your database keeps the letter.
 //
 // A crash in the last delivery would leave no such copy. So if the effect is external and the source has no option Key,
-// a gate makes no call and no look-up in that delivery. It makes the copy at once, unless the outcome is known.
+// a gate makes its remaining attempts in the delivery before the last, which it keeps for as long as the broker allows.
+// In the last one it makes no call and no look-up. Unless the outcome is known, the message becomes a dead letter at
+// once: the gate's copy if it may have had its effect, and otherwise that of the queue's policy.
 //
 // In these cases there is no copy, and a redrive can repeat the effect:
 //

@@ -25,7 +25,7 @@ func (t *task) admit() verdict {
 // admitUnderKey admits the delivery under the task's key, and begins again if the ledger points to another one.
 // formerKey is "" if the message has none, or if the task has looked at its record.
 func (t *task) admitUnderKey(formerKey string) verdict {
-	if v := t.skipLastDelivery(); v.next != goOn {
+	if v := t.skipDelivery(); v.next != goOn {
 		return v
 	}
 	req := t.admission()

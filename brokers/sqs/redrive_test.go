@@ -86,7 +86,26 @@ func TestWhoMakesTheDeadLetterOfAGate(t *testing.T) {
 	}
 }
 
-// The gate keeps running, so it must make the letter without a stop. A crash would leave that to SQS.
+func TestGateWithoutAKeyRetriesInTheDeliveryBeforeTheLast(t *testing.T) {
+	for _, isInDoubt := range []bool{false, true} {
+		onModel(t, func(s server) {
+			orders, dead := s.newOrders(3)
+			shop := pulltest.NewShop(s)
+			shop.IsBankAway.Store(!isInDoubt)
+			shop.IsBankSilent.Store(true)
+			shop.StartGate(orders.source(sqs.SourceOptions{}))
+			time.Sleep(2 * time.Hour)
+			shop.IsBankAway.Store(false)
+			shop.IsBankSilent.Store(false)
+			time.Sleep(time.Hour)
+			assert.Equal(s, 1, shop.Charges())
+			assert.Zero(s, orders.size()+dead.size())
+		})
+	}
+}
+
+// The first gate loses its delivery, and keeps running. The second one must make the letter without a stop, because a
+// crash would leave that to SQS. Neither may call the bank after that.
 func TestGateWithoutAKeyMakesNoCallInTheLastDelivery(t *testing.T) {
 	for _, isInDoubt := range []bool{false, true} {
 		onModel(t, func(s server) {
@@ -95,15 +114,19 @@ func TestGateWithoutAKeyMakesNoCallInTheLastDelivery(t *testing.T) {
 			shop.IsBankAway.Store(!isInDoubt)
 			shop.IsBankSilent.Store(true)
 			shop.StartGate(orders.source(sqs.SourceOptions{}))
-			time.Sleep(100 * time.Millisecond) // for the first delivery
+			shop.StartGate(orders.source(sqs.SourceOptions{}))
+			time.Sleep(time.Minute)
+			s.refuse("ChangeMessageVisibilityBatch", "AccessDenied")
+			time.Sleep(15 * time.Minute) // the visibility timeout
+			s.model.inject(faults{})
 			shop.IsBankAway.Store(false)
 			charges := shop.Charges()
-			time.Sleep(time.Minute)
+			time.Sleep(time.Hour)
 			assert.Equal(s, charges, shop.Charges())
 			assert.Zero(s, orders.size())
 
 			shop.IsBankSilent.Store(false)
-			assert.True(s, dead.redrive(orders))
+			assert.Equal(s, isInDoubt, dead.redrive(orders), "only a message in doubt needs the gate's copy")
 			orders.awaitSize(0)
 			assert.Equal(s, 1, shop.Charges())
 			assert.Zero(s, dead.size())

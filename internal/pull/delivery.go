@@ -79,6 +79,13 @@ func (d *delivery) HasBrokersKey() bool { return d.message.Key == d.message.ID }
 // SetKey is for a gate that has the record of the message under another key. A dead letter then gets that key.
 func (d *delivery) SetKey(key string) { d.message.Key = key }
 
+// IsLeased tells a gate that no other consumer can have got the message since this delivery.
+func (d *delivery) IsLeased() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.isLeased()
+}
+
 // MayLeaveEarly tells a gate that any delivery can be the last one before the broker's policy takes the message.
 func (d *delivery) MayLeaveEarly() bool { return d.message.MayLeaveEarly }
 

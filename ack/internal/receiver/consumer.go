@@ -52,6 +52,9 @@ type Handler interface {
 
 	// MustStay reports whether the broker must not get the message back after the latest try.
 	MustStay(ctx context.Context, isOutage bool) bool
+	// IsNextUntried reports whether the next delivery would become a dead letter without a try. The loop then keeps
+	// this one until it stops, or until the broker takes it back.
+	IsNextUntried() bool
 	// Retire stores the message as exhausted, and tells the broker. After an error, the delivery has no answer yet.
 	Retire(ctx context.Context, reason string) error
 	// StoreCopy stores the provisional letter of a message that has not failed.

@@ -164,7 +164,7 @@ func (h *Held) stays() bool {
 		return false
 	case h.isBlameless && h.limit == unknownLimit: // each delivery may be the last
 		return true
-	case h.turn != nil && h.limit != unknownLimit, h.waitsOutDelay:
+	case h.turn != nil && h.limit != unknownLimit, h.waitsOutDelay, h.handler.IsNextUntried():
 		return true
 	}
 	// The others go back in the end: for a consumer that can reach its database, or so that the broker can apply its limit. A source
