@@ -23,11 +23,12 @@ type delivery struct {
 	original Delivery // as its source has made it
 	broker   Delivery // takes the answer. It is hold if there is one, and otherwise original
 
-	hold     *heldDelivery    // can keep the delivery in this process for another try; nil if the loop doesn't hold it
-	job      *job             // can tell the queue why a try has failed; nil unless it comes from [Jobs]
-	redrive  redrivable       // can copy the message to the broker's dead letters; nil for most brokers
-	envelope EnvelopeDelivery // has the broker's form of the message; nil if that is the same
-	isReplay bool             // it is a dead letter from the store, so no broker waits for an answer
+	hold      *heldDelivery     // can keep the delivery in this process for another try; nil if the loop doesn't hold it
+	job       *job              // can tell the queue why a try has failed; nil unless it comes from [Jobs]
+	redrive   redrivable        // can copy the message to the broker's dead letters; nil for most brokers
+	envelope  EnvelopeDelivery  // has the broker's form of the message; nil if that is the same
+	conflicts conflictExplainer // knows a usual cause of conflicts; nil for most brokers
+	isReplay  bool              // it is a dead letter from the store, so no broker waits for an answer
 
 	dataSubject  datasubject.Slot // see [delivery.withLabel]
 	hasFormerKey bool             // a gate has found its record under its former key
@@ -40,6 +41,7 @@ func newDelivery(original Delivery, m Message) *delivery {
 	d.job, _ = original.(*job)
 	d.redrive, _ = original.(redrivable)
 	d.envelope, _ = original.(EnvelopeDelivery)
+	d.conflicts, _ = original.(conflictExplainer)
 	_, d.isReplay = original.(*replayedLetter)
 	return d
 }
@@ -52,6 +54,23 @@ func (d *delivery) formerKey() string {
 		return ""
 	}
 	return d.message.formerKey()
+}
+
+// A conflictExplainer is a [Delivery] whose broker has a usual cause of conflicts. Kafka's source implements it.
+type conflictExplainer interface {
+	// ExplainConflict returns that cause and its cure, or "" if it doesn't apply to this message.
+	ExplainConflict() string
+}
+
+// explain returns the reason of a refusal, with what the source knows about it.
+func (d *delivery) explain(why Refusal, reason string) string {
+	if why != Conflict || d.conflicts == nil {
+		return reason
+	}
+	if cause := d.conflicts.ExplainConflict(); cause != "" {
+		return reason + ": " + cause
+	}
+	return reason
 }
 
 // canVanish reports whether a failing message needs a provisional letter, unless the user wants it dropped. A

@@ -67,7 +67,7 @@ func (t *task) admitUnderKey(formerKey string) verdict {
 		const reason = "this worker doesn't know the version of the fingerprint"
 		return verdict{next: sendNack, reason: reason, delay: t.c.pause(t.message.ReceiveCount)}
 	case admitted.Refused != "":
-		return t.refuse(admitted.Refused, reasonOfRefusal(req, admitted))
+		return t.refuse(admitted.Refused, t.delivery.explain(admitted.Refused, reasonOfRefusal(req, admitted)))
 	case t.isOwner():
 		return t.beginReservation(decision, first)
 	case decision.Acknowledge, decision.Next == KeepTerminal: // its work has ended, whoever has reserved it
