@@ -23,7 +23,7 @@ type delivery struct {
 	original Delivery // as its source has made it
 	broker   Delivery // takes the answer. It is hold if there is one, and otherwise original
 
-	hold      *heldDelivery     // can keep the delivery in this process for another try; nil if the loop doesn't hold it
+	hold      *heldDelivery     // can keep it in this process for another try; nil if the loop doesn't hold it
 	job       *job              // can tell the queue why a try has failed; nil unless it comes from [Jobs]
 	redrive   redrivable        // can copy the message to the broker's dead letters; nil for most brokers
 	envelope  EnvelopeDelivery  // has the broker's form of the message; nil if that is the same

@@ -17,7 +17,7 @@ import (
 //   - The former key. The source has got the option Key since the message's record was made: see [Message.formerKey].
 //     The admission answers [OtherKey] if only that key has a record, so other messages pay no round trip for this.
 //
-// A record under the message's own key always wins over one under its former key. So a message never changes its record.
+// If both the message's own key and its former key have a record, its own key wins.
 
 // findSecondKey gives the task the message's second key if that has a record.
 func (t *task) findSecondKey() verdict {
@@ -102,8 +102,8 @@ func (r Record) isFormerRecordOf(m Message) bool {
 	switch {
 	case m.kindSum() != 0 && !isSameKind: // also a record without a kind, which a custom key has made
 		return false
-	case deadletter.KindsDiffer(r.KindSum, kind) && r.Conflicts > 0: // a dead letter can change its kind, but this was a conflict
-		return false
+	case deadletter.KindsDiffer(r.KindSum, kind) && r.Conflicts > 0:
+		return false // a dead letter can change its kind, but this one was a conflict
 	case r.Delivery == keys.Identity(m.ID): // as on Kafka, which counts anew after a restart
 		return true
 	case r.State == Acknowledged:

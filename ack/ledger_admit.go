@@ -109,8 +109,8 @@ const (
 	// OtherPublication: the key is a position in a stream, and its record belongs to another message that was there. The delivery is
 	// not recorded.
 	OtherPublication Refusal = "other_publication"
-	// OtherKey: the key has no record, but the request's FormerKey has one. The delivery is not recorded. Decide whether
-	// that record is the message's, and repeat the request under one of the two keys.
+	// OtherKey: the key has no record, but the request's FormerKey has one. The delivery is not recorded. Decide
+	// whether that record is the message's, and repeat the request under one of the two keys.
 	OtherKey Refusal = "other_key"
 	// Exhausted: the message has used up its attempts, its deliveries or its time at the broker without being handled.
 	Exhausted Refusal = "exhausted"

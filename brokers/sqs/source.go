@@ -62,8 +62,8 @@ type SourceOptions struct {
 //     queue one message at a time then, so that no message loses a receive to an earlier one of its group.
 //   - A redrive from the dead letters gives a message a new id. If that id is the key and the effect may have happened,
 //     a gate copies the message itself, with [HeaderID]. If the effect is external and the policy allows several
-//     receives, it keeps retrying in the one before the last, and makes no call in the last one. Set [SourceOptions].Key
-//     for a gate to avoid both.
+//     receives, it keeps retrying in the one before the last, and makes no call in the last one. Set
+//     [SourceOptions].Key for a gate to avoid both.
 //   - A message that still fails shortly before the end of the MessageRetentionPeriod is rejected.
 //
 // The source reads the queue's settings before the first message, and then every minute. If the queue is deleted, the
