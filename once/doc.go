@@ -6,6 +6,7 @@
 //   - [Do] runs your handler for a [Message], on any backend.
 //   - [AckSafe] and [IsDeadLetter] tell you from its error what to say to the broker.
 //   - [Refuse] lets the handler refuse a message for good.
+//   - [DoAll] handles many messages in one transaction.
 //   - [In] is like Do, for a transaction that you begin and commit yourself.
 //
 // For example:

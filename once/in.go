@@ -44,8 +44,10 @@ func (r Result[Answer]) AckSafe() bool { return r.outcome != nil && r.outcome.is
 // handle must not end the transaction. Its commit fails on Postgres, and on SQLite with foreign keys on,
 // except with glebarez' driver. Elsewhere it would commit rows without an answer, and In returns an error.
 //
-// A transaction can handle many messages, one after the other or inside a handler, with that handler's
-// context. A call that overlaps with another gets a [*UsageError].
+// A transaction can handle several messages, one after the other or inside a handler, with that handler's
+// context. A call that overlaps with another gets a [*UsageError]. For an array of messages, use [DoAll]. On Postgres,
+// each call of In holds an advisory lock until the commit, and the whole server has room for only some thousand.
+// Beyond that, transactions fail with "out of shared memory".
 func In[Answer any](ctx context.Context, tx Tx, m Message, handle func(ctx context.Context) (Answer, error)) (Result[Answer], error) {
 	var h func(ctx context.Context) (any, error)
 	if handle != nil {

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/internal/batch"
 	"github.com/countersign/countersign/internal/checkpoints"
 	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/flowstore"
@@ -25,7 +26,7 @@ var surfaces = []reflect.Type{
 	reflect.TypeFor[inspect.Port](), reflect.TypeFor[flowstore.Port](), reflect.TypeFor[flowstore.Store](),
 	reflect.TypeFor[deadletter.Store](), reflect.TypeFor[checkpoints.Store](), reflect.TypeFor[registry.Workers](),
 	reflect.TypeFor[registry.Processes](), reflect.TypeFor[runner.NewJobs](), reflect.TypeFor[port.Setup](),
-	reflect.TypeFor[port.Freezable](),
+	reflect.TypeFor[port.Freezable](), reflect.TypeFor[batch.Port](),
 }
 
 // reading matches the names of the methods that only read. A read of the feed also numbers owners, so the sweep has it.

@@ -1,12 +1,15 @@
 package frozen_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"net/http"
 	"net/http/httptest"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/idempotency"
 	"github.com/countersign/countersign/internal/deadletter"
@@ -77,6 +80,20 @@ var messageOperations = []operation{
 	}},
 	{name: "once.Do", covers: []string{"LockMessage", "RecordAnswer"}, needsServerLimit: true, prepare: func(s *scene) work {
 		return work{func(ctx context.Context, db *store.Database) error { return handleMessage(ctx, db, book) }, s.startLog(ledger)}
+	}},
+	{name: "once.DoAll", covers: []string{"InsertAnswers", "LabelAnswers"}, needsServerLimit: true, prepare: func(s *scene) work {
+		messages := []once.Message{{Handler: message.Handler, ID: "1"}, {Handler: message.Handler, ID: "2"}}
+		handle := func(ctx context.Context, tx store.Tx, batch iter.Seq2[context.Context, int]) (err error) {
+			for own, i := range batch {
+				if countersign.SetDataSubject(own, "bob"); i == 0 {
+					err = book(ctx, tx)
+				}
+			}
+			return err
+		}
+		return work{func(ctx context.Context, db *store.Database) error {
+			return cmp.Or(once.DoAll(ctx, db, messages, handle)...)
+		}, s.startLog(ledger)}
 	}},
 	// The middleware answers a second request with a conflict while the first holds its key.
 	{name: "idempotency.Handler", needsServerLimit: true, isRunner: true, prepare: func(s *scene) work {

@@ -105,12 +105,14 @@ func LeftIDOf(a AnswerRow) MessageIDRow {
 	return row
 }
 
-// PutMessageID returns an upsert of the [MessageIDRow] for a, the stored result of handling a message. That row holds
-// a.KindSum, a hash of the message's type, and the flag a.KeepsID. If both are zero, the write is empty.
-func PutMessageID(a AnswerRow) driver.Write {
+// PutMessageIDs returns an upsert of the [MessageIDRow] of each answer. That row holds KindSum, a hash of the message's
+// type, and the flag KeepsID. An answer in which both are zero gets no row.
+func PutMessageIDs(answers ...AnswerRow) driver.Write {
 	write := table.Put(MessageIDTable)
-	if a.KindSum != 0 || a.KeepsID {
-		write.Add(MessageIDOf(a))
+	for _, a := range answers {
+		if a.KindSum != 0 || a.KeepsID {
+			write.Add(MessageIDOf(a))
+		}
 	}
 	return write.Write
 }
