@@ -208,6 +208,7 @@ func Events[C any](t testing.TB, db eventlog.Reader, sequence eventlog.Sequence,
 }
 
 // Answer returns the answer that a message got from [once.Do]. If it has none, or was refused, the test fails.
+// For a message of [once.DoAll], A is struct{}.
 // To expect none, use [NoAnswer].
 func Answer[A any](t testing.TB, db once.Answers, handler, messageID string) A {
 	t.Helper()

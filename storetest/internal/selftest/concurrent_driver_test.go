@@ -186,9 +186,9 @@ func (s *concurrentStore) Atomically(ctx context.Context, body func(context.Cont
 }
 
 // So a mutant on this driver is killed for its fault, and not for the driver.
-func TestSoundConcurrentDriverPassesTheCasesOfFlowsAndLimits(t *testing.T) {
+func TestSoundConcurrentDriverPassesTheCasesOfItsMutants(t *testing.T) {
 	tier.Thorough(t)
 	h := fault{driver: &driverFault{}}.harness()
 	h.Parallel = true
-	catalogue.RunGroups(t, h, "flows", "limits")
+	catalogue.RunGroups(t, h, "flows", "limits", "once")
 }

@@ -27,6 +27,8 @@ var Cases = []suite.Case{
 	{Group: "once", Name: "each_message_is_handled_once", Needs: []suite.Need{suite.NeedAnswers, suite.NeedOwners}, Run: handleMessages},
 	{Group: "once", Name: "answers_come_back_byte_by_byte", Needs: []suite.Need{suite.NeedAnswers}, Run: storeAnswers},
 	{Group: "once", Name: "concurrent_deliveries_get_one_answer", Needs: []suite.Need{suite.NeedAnswers, suite.NeedOwners}, Run: deliverAtOnce},
+	{Group: "once", Name: "batches_handle_only_new_messages", Needs: []suite.Need{suite.NeedAnswers, suite.NeedRetention}, Run: sellInBatches},
+	{Group: "once", Name: "concurrent_batches_handle_each_message_once", Needs: []suite.Need{suite.NeedAnswers}, Run: sellInBatchesAtOnce},
 	{Group: "once", Name: "answers_outlive_their_latest_publication", Needs: []suite.Need{suite.NeedAnswers, suite.NeedOwners, suite.NeedRetention}, Run: keepResentAnswers},
 	{Group: "once", Name: "ids_can_outlive_their_answers", Needs: []suite.Need{suite.NeedAnswers, suite.NeedOwners, suite.NeedRetention}, Run: keepIDs},
 	{Group: "once", Name: "erased_answers_stay_handled", Needs: []suite.Need{suite.NeedAnswers, suite.NeedOwners, suite.NeedAnswerEraser}, Run: eraseAnswers},
