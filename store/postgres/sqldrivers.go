@@ -89,7 +89,7 @@ func serverErrorOfOtherDriver(err error) *pgconn.PgError {
 		return nil
 	}
 	e := &pgconn.PgError{Code: field('C'), Severity: field('S'), SeverityUnlocalized: field('V'), Message: field('M'), SchemaName: field('s'), TableName: field('t'), Routine: field('R')}
-	e.Where = field('W')
+	e.Where, e.Hint = field('W'), field('H')
 	switch {
 	case e.SeverityUnlocalized != "":
 	case strings.HasPrefix(e.Code, "23"), e.Code == serializationFailure, e.Code == deadlockDetected:
@@ -102,7 +102,7 @@ func serverErrorOfOtherDriver(err error) *pgconn.PgError {
 
 // fieldNames are the names that drivers give to the fields of the protocol.
 var fieldNames = map[byte][]string{
-	'S': {"Severity"}, 'M': {"Message"}, 'R': {"Routine"}, 'W': {"Where"},
+	'S': {"Severity"}, 'M': {"Message"}, 'R': {"Routine"}, 'W': {"Where"}, 'H': {"Hint"},
 	's': {"Schema", "SchemaName"}, 't': {"Table", "TableName"},
 }
 
