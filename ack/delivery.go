@@ -137,6 +137,8 @@ type heldDelivery struct {
 	errorText  string          // of its latest failure, for the dead letter
 	isSpared   bool            // it is the replay of a letter to which the watermark of that handler does not apply
 
+	telemetry countersign.Telemetry // nil, or continues the operation that a batch of [OnceAll] has begun
+
 	hasTriedToEnd bool // see [task.skipLastDelivery]
 }
 

@@ -3,6 +3,7 @@
 // Start with these:
 //
 //   - [Once] runs a consumer. Your handler's rows commit once for each message, however often it is delivered.
+//   - [OnceAll] is the same with many messages in each transaction.
 //   - A [Source] delivers the messages. The packages under brokers have one for each broker.
 //   - [Message] is what your handler receives, and [Options] sets the concurrency and a limit of attempts.
 //

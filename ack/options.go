@@ -15,7 +15,7 @@ import (
 // defaults: see [Gate.Run] and [Once].
 type Options struct {
 	ID          string        // the first part of the worker's id in the ledger; a gate adds a random part for each delivery. Once ignores it
-	Concurrency int           // how many messages are handled at the same time: see [Message].OrderKey; 0 is DefaultConcurrency
+	Concurrency int           // how many messages are handled at the same time: see [Message].OrderKey; 0 is DefaultConcurrency, or 1,000 for [OnceAll]
 	StopTimeout time.Duration // how long handlers can finish after ctx has ended; 0 is DefaultStopTimeout
 
 	// Logger gets no payload, and of a handler's error only what Contract.Redact allows: by default, its type. If it is nil,

@@ -125,6 +125,7 @@ var cases = []testCase{
 	{"slow_handler_keeps_its_message", true, handleSlowly},
 	{"stop_leaves_prefetched_messages_to_others", false, stopWithPrefetched},
 	{"stop_leaves_unanswered_messages_to_others", false, stopWithUnanswered},
+	{"batches_handle_each_message_once", false, handleInBatches},
 
 	{"rejected_message_is_recorded_and_kept", false, keepDeadLetter},
 	{"rejected_foreign_message_is_kept", false, keepForeignDeadLetter},

@@ -43,7 +43,7 @@ func (db *database) handledKeys() []string {
 	return slices.Sorted(slices.Values(db.handled))
 }
 
-// A consumer is a running [ack.Once].
+// A consumer is a running [ack.Once] or [ack.OnceAll].
 type consumer struct {
 	cancel context.CancelFunc
 	ended  chan struct{}
@@ -62,12 +62,8 @@ func (q *queue) consume(s ack.Source, db *database, concurrency int, during func
 
 // consumeWith starts a consumer whose handler can fail. Its context ends when the consumer is told to stop.
 func (q *queue) consumeWith(s ack.Source, db *database, concurrency int, handle func(ctx context.Context, m ack.Message) error) *consumer {
-	ctx, cancel := context.WithCancel(q.Context())
-	c := &consumer{cancel: cancel, ended: make(chan struct{})}
-	q.Cleanup(c.stop)
-	go func() {
-		defer close(c.ended)
-		c.err = ack.Once(ctx, s, db, handlerName, func(_ context.Context, _ *memory.Tx, m ack.Message) (bool, error) {
+	return q.start(func(ctx context.Context) error {
+		return ack.Once(ctx, s, db, handlerName, func(_ context.Context, _ *memory.Tx, m ack.Message) (bool, error) {
 			if err := handle(ctx, m); err != nil {
 				return false, err
 			}
@@ -76,6 +72,17 @@ func (q *queue) consumeWith(s ack.Source, db *database, concurrency int, handle 
 			db.handled = append(db.handled, m.Key)
 			return true, nil
 		}, ack.Options{Concurrency: concurrency, Logger: slog.New(slog.DiscardHandler)})
+	})
+}
+
+// start runs a consumer until it is stopped, at the latest when the case ends.
+func (q *queue) start(run func(ctx context.Context) error) *consumer {
+	ctx, cancel := context.WithCancel(q.Context())
+	c := &consumer{cancel: cancel, ended: make(chan struct{})}
+	q.Cleanup(c.stop)
+	go func() {
+		defer close(c.ended)
+		c.err = run(ctx)
 	}()
 	return c
 }

@@ -52,6 +52,7 @@ var faults = []struct {
 	{"stop is for ever", "stop_leaves_prefetched_messages_to_others", 0, "handled were"},
 	{"stop commits all that was received", "stop_leaves_unanswered_messages_to_others", 0, "did not come again"},
 	{"acknowledgment covers all before it", "stop_leaves_unanswered_messages_to_others", 0, "did not come again"},
+	{"acknowledgments are not sent", "batches_handle_each_message_once", 0, "the broker still has"},
 	{"rejected messages are dropped", "rejected_message_is_recorded_and_kept", fakeLease, "is not at the dead-letter destination"},
 	{"dead letter loses its headers", "rejected_message_is_recorded_and_kept", fakeLease, "the dead letter has the key"},
 	{"dead letter is text", "rejected_foreign_message_is_kept", fakeLease, "has the payload"},

@@ -186,7 +186,11 @@ func (r *run) handleBatch(ctx context.Context, batch []*entry) {
 // another delivery may hold. A second one in a row is an outage.
 func (r *run) handleAlone(ctx context.Context, e *entry) Result {
 	e.isDone = true
-	result := r.HandleAlone(e.index, e.operation.handOver(r.Telemetry))
+	t := e.operation.handOver(r.Telemetry)
+	result := r.HandleAlone(e.index, t)
+	if c, ok := t.(*continuation); ok && result.Err != nil { // in case the message has not got as far as once.Do
+		c.begun.finish(false, result.Err)
+	}
 	if result.IsOpen && e.OrderKey != "" {
 		r.heldKeys[e.OrderKey] = true
 	}

@@ -33,10 +33,17 @@ type DB[T once.Tx] struct {
 	Database once.Database[T]
 	Terms    Terms
 	FoundAs  *string // is set to the key of a message that has a record already
+
+	Continued countersign.Telemetry // replaces the database's if the message's operation has begun in a batch
 }
 
-// Telemetry returns that of the database.
-func (db DB[T]) Telemetry() countersign.Telemetry { return telemetry.Of(db.Database) }
+// Telemetry returns where Do reports the message.
+func (db DB[T]) Telemetry() countersign.Telemetry {
+	if db.Continued != nil {
+		return db.Continued
+	}
+	return telemetry.Of(db.Database)
+}
 
 // InTx implements [once.Database].
 func (db DB[T]) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx[T]) error) error {

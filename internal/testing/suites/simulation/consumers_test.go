@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"time"
 
@@ -50,6 +51,9 @@ func (w *world) consume(ctx context.Context, p *process, c *consumer) error {
 	options := ack.Options{ID: p.name, Concurrency: 4, StopTimeout: time.Millisecond, ReconcileEvery: pause, Logger: silent}
 	switch c {
 	case onceConsumer:
+		if w.handlesBatches() {
+			return ack.OnceAll(ctx, source, p, c.name, w.placeOrders, options)
+		}
 		return ack.Once(ctx, source, p, c.name, w.placeOrder, options)
 	case inboxConsumer:
 		return w.consumeWithHost(ctx, p, source)
@@ -117,6 +121,17 @@ func (w *world) placeOrder(ctx context.Context, tx *userTx, m ack.Message) (stri
 		err = fmt.Errorf("%w: %w", errHandler, &countersign.RetentionGapError{})
 	}
 	return o.key, err
+}
+
+func (w *world) handlesBatches() bool { return w.seed%(5*serviceEvery) == 0 }
+
+func (w *world) placeOrders(_ context.Context, tx *userTx, batch iter.Seq2[context.Context, ack.Message]) error {
+	for ctx, m := range batch {
+		if _, err := w.placeOrder(ctx, tx, m); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // debit writes a row. With an outbox, it also commits an effect of the order's own owner.

@@ -3,7 +3,7 @@
 // eleventh also has once.Do, a gate for each effect shape, the reconciler, two projections, retention
 // and an operator who resolves, pauses, replays and erases. Its broker and its provider keep their own
 // books, and the checks use those. In half of these, the store keeps the dead letters. A third of the
-// messages of ack.Once have no time.
+// messages of ack.Once have no time, and every fifth of these histories has ack.OnceAll in its place.
 //
 // Every eighth sends messages with relay.Send, while retention deletes the owners of their keys. In another eighth, the processes
 // are the servers of remote workers whose streams keep breaking.
