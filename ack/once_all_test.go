@@ -141,10 +141,12 @@ func TestOnceAndOnceAllKnowEachOthersMessages(t *testing.T) {
 		position := ack.Message{ID: "meters/7", Key: "meters/7", IDIsPosition: true, PublishedAt: at}
 		otherKind, reused := undated, position
 		otherKind.Kind, reused.PublishedAt = "cancelled", at.Add(-time.Hour)
+		rekeyed := undated // after its source has got the option Key
+		rekeyed.Key, rekeyed.KeyIsCustom, rekeyed.DefaultKey = "own", true, undated.Key
 
 		outcomes := func(usesBatches ...bool) (all []string) {
 			db := &meter{Store: memory.New()}
-			for i, messages := range [][]ack.Message{{undated, position}, {otherKind, reused}, {undated, position, reused}} {
+			for i, messages := range [][]ack.Message{{undated, position}, {otherKind, reused}, {undated, position, reused, rekeyed}} {
 				b, runs := newBroker(messages...), 0
 				if usesBatches[i] {
 					db.consume(t, b, ack.Options{}, func(context.Context, ack.Message) error { runs++; return nil })
@@ -163,6 +165,7 @@ func TestOnceAndOnceAllKnowEachOthersMessages(t *testing.T) {
 		}
 		want := outcomes(false, false, false)
 		assert.Equal(t, "1 map[meters/7:[ack] undated:[reject]]", want[1])
+		assert.Equal(t, "0 map[meters/7:[ack ack] own:[ack] undated:[ack]]", want[2])
 		assert.Equal(t, want, outcomes(true, true, true))
 		assert.Equal(t, want, outcomes(true, false, true))
 		assert.Equal(t, want, outcomes(false, true, false))

@@ -67,18 +67,20 @@ func sortValid(messages []*batch.Identity) []int {
 }
 
 func insertAnswers(ctx context.Context, tx driver.Tx, messages []*batch.Identity, order []int) (batch.Inserted, error) {
-	stored, watermarks := schema.FindAnswers(answerHead), table.Find(answerHead)
+	lookUp := schema.FindAnswers(answerHead)
+	answers, watermarks := lookUp.Answers, table.Find(answerHead)
+	answers.LookUps.Values = make([]any, 0, answers.LookUps.Width*len(order))
 	for n, i := range order {
 		m := messages[i]
 		if n == 0 || m.Handler != messages[order[n-1]].Handler {
 			watermarks.Add(schema.PrunedRow(m.Handler, time.Time{}))
 		}
-		stored.Add(m.Handler, m.ID)
+		answers.Add(schema.AnswerKey(m.Handler, m.ID))
 		for _, id := range m.OtherIDs {
-			stored.Add(m.Handler, id)
+			answers.Add(schema.AnswerKey(m.Handler, id))
 		}
 	}
-	if err := tx.Read(ctx, &stored.Answers.Read); err != nil {
+	if err := tx.Read(ctx, &answers.Read); err != nil {
 		return batch.Inserted{}, err
 	}
 	now, err := tx.Now(ctx)
@@ -86,25 +88,34 @@ func insertAnswers(ctx context.Context, tx driver.Tx, messages []*batch.Identity
 		return batch.Inserted{}, err
 	}
 
-	verdicts, inserted := decideBatch(messages, order, stored.Answers.Rows(), now)
-	if err := tx.Write(ctx, table.Insert(schema.AnswerTable, inserted...).Write); err != nil {
+	verdicts, rows := decideBatch(messages, order, answers.Rows(), now)
+	if err := tx.Write(ctx, insertOf(rows)); err != nil {
 		return batch.Inserted{}, err
 	}
 
-	if err := tx.Read(ctx, &stored.IDs.Read, &watermarks.Read); err != nil {
+	lookUp.IDs.LookUps = answers.LookUps // both tables have the same key
+	if err := tx.Read(ctx, &lookUp.IDs.Read, &watermarks.Read); err != nil {
 		return batch.Inserted{}, err
 	}
-	var writes []driver.Write
-	answers := inserted
-	if stored.IDs.Found.Len()+watermarks.Found.Len() > 0 {
-		first := verdicts
-		verdicts, answers = decideBatch(messages, order, append(stored.Rows(), watermarks.Rows()...), now)
+	var corrections []driver.Write
+	if lookUp.IDs.Found.Len()+watermarks.Found.Len() > 0 {
+		inserted, first := rows, verdicts
+		verdicts, rows = decideBatch(messages, order, append(lookUp.Rows(), watermarks.Rows()...), now)
 		if !slices.EqualFunc(first, verdicts, func(a, b batch.Verdict) bool { return (a == batch.New) == (b == batch.New) }) {
-			writes = append(writes,
-				table.Delete(schema.AnswerTable, inserted...).Write, table.Insert(schema.AnswerTable, answers...).Write)
+			corrections = []driver.Write{table.Delete(schema.AnswerTable, inserted...).Write, insertOf(rows)}
 		}
 	}
-	return batch.Inserted{Verdicts: verdicts, At: now}, tx.Write(ctx, append(writes, schema.PutMessageIDs(answers...))...)
+	return batch.Inserted{Verdicts: verdicts, At: now}, tx.Write(ctx, append(corrections, schema.PutMessageIDs(rows...))...)
+}
+
+// insertOf returns the insert of some answers. It allocates their values at once.
+func insertOf(rows []schema.AnswerRow) driver.Write {
+	insert := table.Insert(schema.AnswerTable)
+	insert.Values = make([]any, 0, insert.Width*len(rows))
+	for _, row := range rows {
+		insert.Add(row)
+	}
+	return insert.Write
 }
 
 // decideBatch returns the verdict of each message, and the answers of the new ones, sorted by their keys. order is the
@@ -117,12 +128,14 @@ func decideBatch(
 		known.add(&stored[i])
 	}
 	verdicts := make([]batch.Verdict, len(messages))
-	answers := make([]schema.AnswerRow, 0, len(order)) // never grows, so pointers to its elements stay valid
+	answers := make([]schema.AnswerRow, 0, len(order))
 	for _, i := range order {
 		m := messages[i]
+		if n := len(answers); n > 0 && answers[n-1].ID == m.ID && answers[n-1].Handler == m.Handler {
+			known.add(&answers[n-1]) // the batch repeats this id
+		}
 		if verdicts[i] = known.judge(m); verdicts[i] == batch.New {
 			answers = append(answers, newAnswerRow(once.Record{Key: once.Key(m.Key), Answer: batchAnswer}, now))
-			known.add(&answers[len(answers)-1])
 		}
 	}
 	return verdicts, answers

@@ -36,6 +36,11 @@ var (
 	AnswerByID = table.NewQuery(AnswerTable, "handler message_id", "", table.Confirmed)
 )
 
+// AnswerKey returns a row that has only the key of a message's answer, for a look-up.
+func AnswerKey(handler, id string) AnswerRow {
+	return AnswerRow{Record: once.Record{Key: once.Key{Handler: handler, ID: id}}}
+}
+
 // PrunedRow returns a marker row that says up to when a message handler's stored results have been cleaned up. The
 // results of messages published up to the time through may be gone. The marker is stored among the results, with an
 // empty message id, so one query finds both the marker and a result.
@@ -137,7 +142,7 @@ func FindAnswers(q *table.Query[AnswerRow]) AnswerLookUp {
 // Add adds one message to the look-up, given by its handler and id. An empty id finds the handler's marker row instead,
 // which says up to when its stored results have been deleted: see [PrunedRow].
 func (l AnswerLookUp) Add(handler, id string) {
-	l.Answers.Add(AnswerRow{Record: once.Record{Key: once.Key{Handler: handler, ID: id}}})
+	l.Answers.Add(AnswerKey(handler, id))
 	if id != "" {
 		l.IDs.Add(MessageIDRow{Handler: handler, ID: id})
 	}
