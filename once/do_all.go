@@ -38,8 +38,9 @@ import (
 // message must be delivered again.
 //
 // If T is a type of yours, even one that embeds the Tx of a backend, it may override the methods of [Tx]. Each message
-// then gets a transaction of its own, and the call logs a warning to [slog.Default]. On a sharded MongoDB, a batch needs
-// the shards of all its messages.
+// then gets a transaction of its own, and the call logs a warning to [slog.Default].
+//
+// On a sharded MongoDB, a batch needs all shards.
 func DoAll[T Tx](ctx context.Context, db Database[T], messages []Message, handle func(ctx context.Context, tx T, batch iter.Seq2[context.Context, int]) error) []error {
 	var h batchHandler
 	if handle != nil {

@@ -33,10 +33,11 @@ import (
 // # Invariants
 //
 //   - Each message gets exactly one call of Settle or HandleAlone, and is one operation for telemetry.
-//   - New messages commit in their order, because each batch begins with the first message that has no result.
+//   - New messages commit in their order, because each batch begins with the first message that has no result. They
+//     can overtake those that step 3 handles alone, but these are known, too old or malformed.
 //   - No new message commits after an earlier one with its order key has failed.
 //   - A message never gets the error that the handler has returned for a batch, which may be about another message.
-//   - An outage is noticed after at most two transactions that fail before their handler begins.
+//   - An outage ends the call after a few transactions, however many messages are left.
 
 // The limits of one transaction. They bound how long it holds locks, such as SQLite's only write lock, and what it
 // costs to repeat it. A message with more than maxBytes has a batch of its own.
@@ -70,8 +71,8 @@ type Call struct {
 	// HandleAlone passes a message to once.Do, which must report to t instead of the database's telemetry.
 	HandleAlone func(i int, t countersign.Telemetry) Result
 
-	// OnWrappedTx is called at most once, if the transactions have a user's type. That type may override the methods of once.Tx, which
-	// a batch does not call. So all messages are then handled alone.
+	// OnWrappedTx is called at most once, if the transactions have a user's type. That type may override the methods of
+	// once.Tx, which a batch does not call. So all messages are then handled alone.
 	OnWrappedTx func(tx reflect.Type)
 }
 

@@ -39,6 +39,7 @@ type transaction struct {
 	batch []*entry
 
 	wrappedTx reflect.Type  // the type of the transaction, if that is a user's
+	hasBegun  bool          // the body has run
 	verdicts  []Verdict     // of the last run
 	loops     *loops        // of the handler's last run; nil if it has never run
 	duration  time.Duration // of all runs
@@ -76,6 +77,7 @@ func (t *transaction) commit(ctx context.Context) error {
 
 // run is the body of the transaction. ofCall is the context of [Call.Run], and ctx that of the transaction.
 func (t *transaction) run(ofCall, ctx context.Context, tx any) error {
+	t.hasBegun = true
 	p, ok := port.OfBackend(tx).(Port)
 	if !ok {
 		t.wrappedTx = cmp.Or(reflect.TypeOf(tx), reflect.TypeFor[any]())
@@ -115,6 +117,8 @@ func (t *transaction) run(ofCall, ctx context.Context, tx any) error {
 func (t *transaction) isOutage(err error) bool {
 	switch {
 	case errors.Is(err, countersign.ErrRefused): // it could pass for the verdict on a message, so let once.Do explain it
+		return false
+	case t.hasBegun && errors.Is(err, runner.ErrBusy): // an open transaction of a rival may have one of the answers
 		return false
 	case t.loops == nil:
 		return true

@@ -13,7 +13,8 @@ func (b *broken) EraseAnswer(ctx context.Context, r once.EraseAnswer) (bool, err
 	return through(ctx, b, r, b.handle.EraseAnswer)
 }
 
-// changesAnswers returns a fault of the driver in the inserts of answers. A batch has no public method that could have one.
+// changesAnswers returns a fault of the driver in the inserts of answers. A batch has no public method that could have
+// one.
 func changesAnswers(change func(*driver.Write)) fault {
 	return fault{driver: &driverFault{writes: func(writes []driver.Write) []driver.Write {
 		for i, w := range writes {
