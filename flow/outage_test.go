@@ -5,7 +5,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -16,12 +19,13 @@ import (
 type crowdedStore struct {
 	*memory.Store
 	refusals int
+	err      error
 }
 
 func (c *crowdedStore) InTx(ctx context.Context, body func(context.Context, *memory.Tx) error) error {
 	if c.refusals > 0 {
 		c.refusals--
-		return &store.UnavailableError{Reason: "too many connections"}
+		return c.err
 	}
 	return c.Store.InTx(ctx, body)
 }
@@ -29,7 +33,7 @@ func (c *crowdedStore) InTx(ctx context.Context, body func(context.Context, *mem
 func TestTxThatCannotBeginCostsNoAttempt(t *testing.T) {
 	w := newWorld(t)
 	w.start()
-	db := &crowdedStore{Store: w.db, refusals: 8}
+	db := &crowdedStore{Store: w.db, refusals: 8, err: &store.UnavailableError{Reason: "too many connections"}}
 	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
 		undo := flow.UndoTx(func(ctx context.Context, _ *memory.Tx, what string) error { return w.takeBack(ctx, "", what) })
 		_, err := flow.Tx(f, db, "reserve", func(ctx context.Context, _ *memory.Tx) (string, error) {
@@ -52,19 +56,20 @@ func TestTxThatCannotBeginCostsNoAttempt(t *testing.T) {
 
 var errDiskFull = &store.UnavailableError{Reason: "disk full"}
 
-// A nearlyFullStore has no space for some commits.
-type nearlyFullStore struct {
+// An uncommittingStore refuses to commit some transactions.
+type uncommittingStore struct {
 	*memory.Store
 	refusals int
+	err      error
 }
 
-func (s *nearlyFullStore) InTx(ctx context.Context, body func(context.Context, *memory.Tx) error) error {
+func (s *uncommittingStore) InTx(ctx context.Context, body func(context.Context, *memory.Tx) error) error {
 	return s.Store.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error {
 		if err := body(ctx, tx); err != nil || s.refusals == 0 {
 			return err
 		}
 		s.refusals--
-		return errDiskFull
+		return s.err
 	})
 }
 
@@ -80,7 +85,7 @@ func TestOnlyACommitWithoutSpaceCostsATxNoAttempt(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t)
 			w.start()
-			db := &nearlyFullStore{Store: w.db, refusals: 5}
+			db := &uncommittingStore{Store: w.db, refusals: 5, err: errDiskFull}
 			runs := 0
 			worker, log := w.deployWithLog(func(f *flow.Run, _ string) (string, error) {
 				return flow.Tx(f, db, "close", func(context.Context, *memory.Tx) (string, error) {
@@ -93,4 +98,26 @@ func TestOnlyACommitWithoutSpaceCostsATxNoAttempt(t *testing.T) {
 			assert.Contains(t, log.String(), test.logged)
 		})
 	}
+}
+
+func TestTxGetsALongLeaseOnlyIfTheStoreWasBusyAfterItsFunctionBegan(t *testing.T) {
+	errBusy := &store.BusyError{Err: errLost}
+	leaseOfLastAttempt := func(w *world, db once.Database[*memory.Tx]) (lease time.Duration) {
+		w.start()
+		job := occurrence.ReadOccurrence{Scope: countersign.DefaultScope(), ID: w.job().ID}
+		require.Equal(t, 2, w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+			return flow.Tx(f, db, "reserve", func(ctx context.Context, tx *memory.Tx) (string, error) {
+				running, err := tx.ReadOccurrence(ctx, job)
+				lease = running.LeaseUntil.Sub(w.Now())
+				return "reserved", err
+			})
+		}), time.Minute))
+		w.requireResult("reserved")
+		return lease
+	}
+
+	w := newWorld(t)
+	assert.Equal(t, occurrence.DefaultLease, leaseOfLastAttempt(w, &crowdedStore{Store: w.db, refusals: 1, err: errBusy}))
+	w = newWorld(t)
+	assert.Greater(t, leaseOfLastAttempt(w, &uncommittingStore{Store: w.db, refusals: 1, err: errBusy}), occurrence.DefaultTimeout)
 }

@@ -235,7 +235,8 @@ type Step struct {
 	LookUpLag time.Duration `json:"lag,omitzero"`
 	// InputSum is a short hash of the input of a child.
 	InputSum string `json:"input,omitzero"`
-	// IsContended says that a Tx has not got through. Its next attempts lock the flow first, so that signals can't overtake them.
+	// IsContended says that the function of a Tx has run, and the store was too busy to commit it. Its next attempts
+	// take a long lease and lock the flow first, so that neither renewals nor signals can overtake them.
 	IsContended bool `json:"contended,omitzero"`
 	// Doubt says why a look-up that finds nothing can't rule a Call out. It is empty if it can.
 	Doubt string `json:"doubt,omitzero"`
