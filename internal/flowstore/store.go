@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/valid"
@@ -139,6 +140,11 @@ type Update struct {
 	// TakesOverlooked says that the step takes a signal which an operator can have dismissed. Then the update is refused.
 	TakesOverlooked bool
 
+	// Admission begins an attempt of the call in Step, and Evidence stores the result of a call. An update has one of
+	// them at most. They write what [ack.Ledger] would, but both need the lease, and neither releases the job.
+	Admission *ack.AdmitDelivery
+	Evidence  *ack.RecordEvidence
+
 	// Status replaces the stored one.
 	Status *Status
 
@@ -221,6 +227,8 @@ type Updated struct {
 	Head   *Head // nil if the update did not depend on it
 	Step   Step  // as it is stored now
 	IsKept bool  // the step had its outcome before
+	// Call is the ledger's record after the update's Admission or Evidence, or nil.
+	Call *ack.Record
 	// Started has the steps of the update's Starts.
 	Started []Step
 	// IsRefused says that nothing was stored: see [Update].IsForward. The timeout of a closing wait is also refused if a signal has

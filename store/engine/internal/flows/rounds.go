@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/engine/internal/calls"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -246,7 +247,7 @@ func (d *deleteRound) askAgain(b *batch) {
 func (d *deleteRound) decide(b *batch) error {
 	f := b.byID[d.lease.ID]
 	d.next = ""
-	if err := checkLease(f, d.lease); err != nil {
+	if err := calls.CheckLease(f.job, d.lease); err != nil {
 		return err
 	}
 	if err := b.checkUsable(f); err != nil {

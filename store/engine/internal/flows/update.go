@@ -15,19 +15,23 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/engine/internal/calls"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // Update implements [flowstore.Store].
 func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore.Updated, error) {
-	if err := txn.CheckCall(ctx, false, nil); err != nil {
+	u := &update{Update: req, ownCancel: s.own.find(req.Lease.ID)}
+	if err := txn.CheckCall(ctx, false, u.checkCall()); err != nil {
 		return flowstore.Updated{}, err
 	}
-	u := &update{Update: req, ownCancel: s.own.find(req.Lease.ID)}
 	r := &request{operation: u, scope: req.Flow.Scope, job: req.Lease.ID}
 	if req.Step != nil && req.Step.Outcome != nil {
 		r.bytes += len(req.Step.Outcome.Result)
+	}
+	if req.Evidence != nil {
+		r.bytes += len(req.Evidence.Job.Result)
 	}
 	if req.Release != nil && req.Release.End != nil {
 		r.bytes += len(req.Release.End.Result)
@@ -89,6 +93,9 @@ func (u *update) ask(b *batch) {
 			f.askFor(jobstep.FlowStep, start.Step.Key())
 		}
 	}
+	if key := u.callKey(); key != "" {
+		f.askForCall(key)
+	}
 	for _, closing := range u.closings() {
 		f.askForClosing(closing.Signal)
 	}
@@ -141,6 +148,9 @@ func (u *update) isTimeoutOfClosing() bool {
 // run must learn now and then how many signals count against its limit.
 func (u *update) needsHead() bool {
 	const stepsBetweenHeads = 64
+	if u.Step == nil && u.Evidence != nil {
+		return u.IsIrreversible
+	}
 	if u.Step == nil || u.Undo != nil || u.Release != nil {
 		return true
 	}
@@ -160,10 +170,14 @@ func (u *update) decide(b *batch) error {
 		u.noteUnread(b, f)
 		return nil
 	}
-	if err := checkLease(f, u.Lease); err != nil {
+	if err := calls.CheckLease(f.job, u.Lease); err != nil {
 		return err
 	}
 	if err := b.checkUsable(f); err != nil {
+		return err
+	}
+	call, err := u.decideCall(b, f)
+	if err != nil {
 		return err
 	}
 	if u.needsHead() {
@@ -174,7 +188,7 @@ func (u *update) decide(b *batch) error {
 		b.passPointOfNoReturn(f)
 	}
 	mustUndo := f.isCancelledByOthers(u.ownCancel) || f.head.Undoing != nil
-	if u.IsForward && mustUndo && !u.isStepStored(f) {
+	if u.IsForward && mustUndo && !u.isStepStored(f) && !call.isRepeated {
 		u.result.IsRefused = true
 		return nil
 	}
@@ -188,6 +202,10 @@ func (u *update) decide(b *batch) error {
 	}
 	if u.Step != nil {
 		u.storeStep(b, f)
+	}
+	if u.callKey() != "" {
+		b.putCall(f, &call)
+		u.result.Call = new(call.Record)
 	}
 	for _, start := range u.Starts {
 		u.started = append(u.started, u.startChild(b, f, start))
@@ -243,14 +261,6 @@ func (u *update) noteOverlooked(f *openFlow, before flowstore.Round) {
 func (u *update) hasReleased(f *openFlow) bool {
 	isOfLease := f.job.Epoch == u.Lease.Epoch && f.job.Worker == u.Lease.Worker
 	return u.Release != nil && f.exists() && isOfLease && f.job.State != occurrence.InProgress
-}
-
-func checkLease(f *openFlow, lease occurrence.Lease) error {
-	if !f.exists() {
-		return &occurrence.UnknownOccurrenceError{ID: lease.ID}
-	}
-	_, err := queuerules.DecideRenew(f.job, occurrence.RenewLease{Lease: lease}, time.Time{})
-	return err
 }
 
 // isStepStored reports whether the update's step can't change any more. A repeated update must get the answer of the first.

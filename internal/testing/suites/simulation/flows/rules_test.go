@@ -28,7 +28,8 @@ var rules = []rule{
 	{0, "", "flow/step_tx.go", "report.err = err", "$0; if report.err == nil && report.failure != nil { report.err = report.failure }"},
 	{224, "a Step is recorded before it runs", "flow/step_keyed.go", "if s.isRepeatable ||", "if OUT || s.isRepeatable ||"},
 	{7, "a Step keeps its key", "flow/step_keyed.go", "function := s.function(key)", "if OUT { key += f.live.job.LeaseUntil.String() }; $0"},
-	{32, "a Call is recorded before it runs", "flow/step_call.go", "recordCall() error {", "$0 if OUT { return nil };"},
+	{32, "a Call is recorded before it runs", "flow/step_call.go", "updated, err := s.run.updateWithin(ctx, req)",
+		"if OUT { admitted, err := s.run.ledger().AdmitDelivery(ctx, admission); return admitted.Record, err }; $0"},
 	{91, "a Call without an answer is in doubt", "flow/step_call.go", "if err == nil && hasLookUp", `if OUT && err != nil && !IsFinal(err) { return result, NotDone("") }; $0`},
 	{1128, "a Call that still runs is not made again", "flow/step_call.go", "return callAside(context.WithoutCancel(ctx)", "if OUT { return callAside(ctx, s, do) }; $0"},
 	{94, "a final error of a look-up settles nothing", "flow/step_call.go", "return a.result, a.found, err", "if OUT && IsFinal(err) { err = nil }; $0"},
@@ -36,7 +37,7 @@ var rules = []rule{
 	{109, "no step begins during a panic", "flow/unwind.go", "if site == nil", "$0 || OUT"},
 	{69, "a step is made once the handler has recovered", "flow/unwind.go", "if !suspended.putOff.isRecoveredBy(r)", "$0 || OUT"},
 	{85, "a stopping worker begins no step", "flow/step.go", "checkWorker() error {", "$0 if OUT { return nil };"},
-	{267, "a worker without its lease stores nothing", engineFolder + "update.go", "checkLease(f, u.Lease); err != nil", "$0 && !OUT"},
+	{267, "a worker without its lease stores nothing", engineFolder + "update.go", "CheckLease(f.job, u.Lease); err != nil", "$0 && !OUT"},
 
 	// The code must match the history.
 	{15, "no step begins while another was not asked for", "flow/step.go", "case f.hasUnasked():", "case f.hasUnasked() && !OUT:"},
