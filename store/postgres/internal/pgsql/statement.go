@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/countersign/countersign/store/driver"
@@ -401,21 +402,26 @@ func arrayOf[V any](r driver.Rows, column int, appendValue func([]byte, V) []byt
 	for column > 0 && n > 0 && r.Row(n - 1)[column] == nil { // drop trailing NULLs: unnest pads shorter arrays
 		n--
 	}
-	b := []byte{'{'}
+	buffer := literalBuffers.Get().(*[]byte)
+	defer literalBuffers.Put(buffer)
+	b := append((*buffer)[:0], '{')
 	for i := range n {
 		v, ok := r.Row(i)[column].(V)
 		if !ok {
 			return optionals[V](r, column)
 		}
-		if i == 0 {
-			b = appendValue(b, v)
-			b = slices.Grow(b, min(len(b), 64)*n)
-		} else {
-			b = appendValue(append(b, ','), v)
+		if i > 0 {
+			b = append(b, ',')
 		}
+		b = appendValue(b, v)
 	}
-	return string(append(b, '}'))
+	b = append(b, '}')
+	*buffer = b
+	return string(b)
 }
+
+// literalBuffers has the buffers in which [arrayOf] builds literals, so that only the finished text is allocated.
+var literalBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // optionals returns column i of r as a slice of pointers, in which nil stands for NULL.
 func optionals[V any](r driver.Rows, i int) []*V {
@@ -428,9 +434,15 @@ func optionals[V any](r driver.Rows, i int) []*V {
 	return all
 }
 
-var arrayEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
-
 // AppendQuoted appends s to b, quoted and escaped as an element of a Postgres array literal.
 func AppendQuoted(b []byte, s string) []byte {
-	return append(append(append(b, '"'), arrayEscapes.Replace(s)...), '"')
+	b = append(b, '"')
+	for {
+		i := strings.IndexAny(s, `"\`)
+		if i < 0 {
+			return append(append(b, s...), '"')
+		}
+		b = append(append(b, s[:i]...), '\\', s[i])
+		s = s[i+1:]
+	}
 }
