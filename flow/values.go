@@ -20,6 +20,7 @@ import (
 // A shape is what the checks of values need to know about a type.
 type shape struct {
 	fields jsonfields.Fields
+	form   jobstep.Form
 	err    error // if no value of the type can be stored
 }
 
@@ -31,7 +32,7 @@ func shapeOf(t reflect.Type) *shape {
 		return known.(*shape) //nolint:forcetypeassert // it has nothing else
 	}
 	s := &shape{fields: jsonfields.Compared(t)}
-	_, s.err = jobstep.FormOf(t)
+	s.form, s.err = jobstep.FormOf(t)
 	shapes.Store(t, s)
 	return s
 }
