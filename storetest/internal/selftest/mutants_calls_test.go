@@ -19,7 +19,7 @@ const (
 var callMutants = []mutant{
 	{"keeps the ids of jobs for ever", expiresIDs, sends(func(_ *broken, p *retention.Policy) { p.JobIDs = 0 })},
 	{"deletes the ids of jobs unasked", prunesChildren, sends(func(_ *broken, p *retention.Policy) { p.JobIDs = p.Jobs })},
-	{"takes a call for a delivery", resolvesCalls + " " + keepsCalls, sends(func(_ *broken, r *ack.AdmitDelivery) { r.Job = ack.JobCall{} })},
+	{"takes a call for a delivery", resolvesCalls, sends(func(_ *broken, r *ack.AdmitDelivery) { r.Job = ack.JobCall{} })},
 	{"loses the result of an operator", resolvesCalls, sends(func(_ *broken, r *ack.AdmitDelivery) { r.Job.Result = "" })},
 	{"drops the error of a call", "flows/a_call_has_its_error_while_it_is_in_doubt", sends(func(_ *broken, r *ack.RecordEvidence) { r.Job.Error = "" })},
 	{"loses the result of a call", takesCalls, sends(func(_ *broken, r *ack.RecordEvidence) { r.Job.Result = "" })},

@@ -27,7 +27,7 @@ var flowErasureMutants = []mutant{
 		}
 		return next(r)
 	})},
-	{"keeps the calls of flows", erasesFlows + " flows/a_dropped_flow_leaves_nothing_to_the_next", fault{driver: &driverFault{writes: func(writes []driver.Write) []driver.Write {
+	{"keeps the calls of flows", erasesFlows + " " + keepsCalls + " flows/a_dropped_flow_leaves_nothing_to_the_next", fault{driver: &driverFault{writes: func(writes []driver.Write) []driver.Write {
 		return slices.DeleteFunc(writes, func(w driver.Write) bool { return w.Kind == driver.Delete && w.Table.Name == "evidence" })
 	}}}},
 }
