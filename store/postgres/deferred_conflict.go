@@ -15,8 +15,8 @@ import (
 
 // tx.Record returns before the server has compared its id. If that has another payload, the body must still get the error:
 //
-//  1. The insert fails on its key. It is the first one that has got no verdict, so that one becomes the suspect.
-//  2. Between the runs, the suspect's id is read. The insert may only have lost a race against the same job.
+//  1. The insert fails on its key. It can share its statement with others, so all without a verdict become suspects.
+//  2. Between the runs, the suspects' ids are read. The insert may only have lost a race against the same job.
 //  3. The body runs again, and its requests read first.
 //  4. That run commits only if a request has returned the conflict. A body that has used up its input skips the record, and would
 //     otherwise commit without what its first run wrote.
@@ -27,9 +27,7 @@ func (run *bodyRun) recordFailedInserts(err error) {
 	if !isAssumedWrongly && !isInsertRace(err) {
 		return
 	}
-	if i := slices.IndexFunc(run.verdicts, func(d *deferred.Duplicate) bool { return d != nil }); i >= 0 {
-		run.suspect = run.verdicts[i]
-	}
+	run.suspects = slices.DeleteFunc(slices.Clone(run.verdicts), func(d *deferred.Duplicate) bool { return d == nil })
 	if isAssumedWrongly {
 		for _, assumed := range run.assumed {
 			assumed.Forget()
@@ -37,22 +35,53 @@ func (run *bodyRun) recordFailedInserts(err error) {
 	}
 }
 
-// checkSuspect finds out whether the suspect's id is stored with another payload.
-func (s *Store) checkSuspect(ctx context.Context, runs *retryState) error {
-	d := runs.suspect
-	if d == nil {
+// checkSuspects finds the first suspect whose id is stored with another payload.
+func (s *Store) checkSuspects(ctx context.Context, runs *retryState) error {
+	suspects := runs.suspects
+	runs.suspects = nil
+	if len(suspects) == 0 {
 		return nil
 	}
-	runs.suspect = nil
-	stored := driver.Read{Query: d.Read.Query, LookUps: d.Read.LookUps}
-	if err := (database{s}).Read(ctx, &stored); err != nil || stored.Found.Len() == 0 {
+	stored, err := readStoredIDs(ctx, database{s}, suspects)
+	if err != nil {
 		return err
 	}
-	sum, _ := stored.Found.Values[0].([]byte)
-	if !bytes.Equal(sum, d.Erased) && !reflect.DeepEqual(stored.Found.Values, d.Read.Found.Values) {
-		runs.idConflict = &d.Conflict
+	for _, d := range suspects {
+		content := stored.contentOf(d)
+		if content == nil {
+			continue
+		}
+		if sum, _ := content[0].([]byte); !bytes.Equal(sum, d.Erased) && !reflect.DeepEqual(content, d.Read.Found.Values) {
+			runs.idConflict = &d.Conflict
+			break
+		}
 	}
 	return nil
+}
+
+// storedIDs are rows of [deferred.Duplicate].WithKey, sorted by their keys.
+type storedIDs [][]any
+
+// readStoredIDs looks up the ids of one or more jobs with one query.
+func readStoredIDs(ctx context.Context, db driver.Reader, jobs []*deferred.Duplicate) (storedIDs, error) {
+	read := driver.Read{Query: jobs[0].WithKey, LookUps: driver.Rows{Width: jobs[0].Read.LookUps.Width}}
+	for _, d := range jobs {
+		copy(read.LookUps.Add(), d.Read.LookUps.Values)
+	}
+	if err := db.Read(ctx, &read); err != nil {
+		return nil, err
+	}
+	return slices.SortedFunc(slices.Chunk(read.Found.Values, read.Found.Width), driver.Compare), nil
+}
+
+// contentOf returns what is stored under a job's id, or nil if the id is new.
+func (s storedIDs) contentOf(d *deferred.Duplicate) []any {
+	key := d.Read.LookUps.Values
+	i, isStored := slices.BinarySearchFunc(s, key, func(row, key []any) int { return driver.Compare(row[:len(key)], key) })
+	if !isStored {
+		return nil
+	}
+	return s[i][len(key):]
 }
 
 // NoteConflict implements [deferred.Comparer].
