@@ -77,6 +77,11 @@ func (t *transaction) run(ctx context.Context, statements ...*pgsql.Statement) e
 // that at READ COMMITTED it sees all that was committed before it got the locks. isolation.go handles the higher
 // isolation levels.
 func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
+	if slices.ContainsFunc(reads, hasLookUps) {
+		if err := t.flushBatches(ctx); err != nil {
+			return err
+		}
+	}
 	var statements []*pgsql.Statement
 	var locks []*driver.Read
 	rest := make([]*driver.Read, 0, len(reads))
@@ -122,6 +127,8 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	}
 	return t.checkSnapshot(ctx, rest)
 }
+
+func hasLookUps(r *driver.Read) bool { return r.LookUps.Len() > 0 }
 
 // readUnlocked runs reads that lock no rows. In InTx at REPEATABLE READ or SERIALIZABLE, it uses a second connection if
 // it can. That avoids SERIALIZABLE's predicate locks on the library's index pages, through which handlers of unrelated

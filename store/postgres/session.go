@@ -153,12 +153,19 @@ type bufferedSession struct {
 	// isEager turns off the buffering of the library's writes, except while the user's open rows block the connection.
 	// It is set if the user's statements bypass this package, and so could overtake buffered writes.
 	isEager bool
+
+	isSealed    bool // InTx's callback has returned, so no further batch may be added: see batches.go
+	triesInARow int  // how many of the latest round trips were tried inserts of jobs: see [transaction.tryJob]
 }
 
 func (s *bufferedSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
+	if err := s.flushBatches(ctx); err != nil {
+		return err
+	}
 	pending := s.pending
 	s.pending = nil
 	s.hasSent = true
+	s.triesInARow = 0
 	return s.session.run(ctx, append(pending, statements...)...)
 }
 

@@ -43,10 +43,21 @@ type Statement struct {
 
 	OnRow func(row []any) // is called for each result row; may be nil
 
+	Batch any // the work that a [Placeholder] stands for; nil in other statements
+
 	Row  []any  // the last row that the statement has returned
 	Tag  string // the server's command tag, if Types is nil
 	Done bool   // the server has run the statement without an error
 }
+
+// Placeholder returns a statement without a text, which keeps the place of batch among buffered statements. Replace it
+// before they are sent. hasDeferredInserts is the result of [IsDeferredInsert].
+func Placeholder(batch any, hasDeferredInserts bool) *Statement {
+	return &Statement{Batch: batch, isWrite: true, isDeferred: hasDeferredInserts}
+}
+
+// IsPlaceholder reports whether s comes from [Placeholder].
+func IsPlaceholder(s *Statement) bool { return s.Batch != nil }
 
 // IsWrite reports whether the statement does nothing but write rows of the library's tables.
 func (s *Statement) IsWrite() bool { return s.isWrite }
@@ -186,6 +197,19 @@ func (t *Texts) TriedInsert(insert deferred.Insert) *Statement {
 		Text: made.sql, Args: args, Types: verdictTypes, isWrite: true, Planning: made.planning, restoring: made.restoring,
 	}
 }
+
+// InsertIfNew returns an INSERT of one row that does nothing if a unique key of that row exists. [HasInserted] has the
+// result.
+func (t *Texts) InsertIfNew(w driver.Write) *Statement {
+	shapes := []shape{shapeOf(w.Change, w.Rows)}
+	made := t.text("insert if new", shapes, func(b *builder) *text {
+		return &text{sql: b.change(shapes[0], "") + " ON CONFLICT DO NOTHING"}
+	})
+	return &Statement{Text: made.sql, Args: w.Values, isWrite: true}
+}
+
+// HasInserted reports whether a statement from [Texts.InsertIfNew] has inserted its row. It works only on pgx.
+func HasInserted(s *Statement) bool { return s.Tag == "INSERT 0 1" }
 
 // appendChecks adds one precondition for each read to an INSERT that is being built. It appends the structure of the
 // read's SQL to shapes, and its parameter values to args.
