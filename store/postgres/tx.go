@@ -34,8 +34,10 @@ import (
 //   - A deferred insert is buffered like any write. Its statement checks that the cached rows which the request used
 //     are unchanged. If the check fails, InTx runs its callback again, and the request then reads first: see
 //     [transaction.Defer].
-//   - A tried insert is sent at once, and reports whether it has inserted. If not, the request reads as usual. It never
-//     makes InTx run its callback again: see [transaction.Try].
+//   - A tried insert is sent at once, and reports whether it has inserted. If not, the request reads as usual: see
+//     [transaction.Try].
+//
+// Many such requests in a row share their statements: see batches.go.
 
 // A Tx runs requests to the library, such as enqueuing a job, in one Postgres transaction. The AckSafe method of each
 // result, which says whether you may acknowledge the input, is false until the transaction has committed. A Tx is safe
@@ -442,14 +444,14 @@ func (t *transaction) HasChanged(table *driver.Table) bool {
 // Defer does not mark the table as written, because a duplicate job writes nothing. The commit would otherwise assume
 // that the transaction has written WAL, which it needs in order to wait for a synchronous standby.
 func (t *transaction) Defer(insert deferred.Insert) {
-	st := t.store.texts.DeferredInsert(insert)
-	if !slices.Contains(t.body.assumed, insert.Assumed) {
-		t.body.assumed = append(t.body.assumed, insert.Assumed)
-	}
+	pending := pendingInsert{Insert: insert}
 	if insert.Unless != nil {
-		st.OnRow = t.body.awaitVerdict(insert.Unless)
+		pending.onVerdict = t.body.awaitVerdict(insert.Unless)
 	}
-	t.queued = append(t.queued, st)
+	if !t.addToBatch(pending) {
+		t.queueInsert(pending)
+	}
+	t.body.assume(insert.Assumed)
 	t.wrote = true
 }
 
@@ -485,13 +487,14 @@ func (run *bodyRun) endVerdicts() {
 // insert.Lock, if set, is a SELECT FOR UPDATE of the same row, which a successful INSERT makes unnecessary. Only in
 // that case does Try record the row as locked, and the tables as written.
 func (t *transaction) Try(ctx context.Context, insert deferred.Insert) (isInserted bool, err error) {
+	if insert.Lock == nil {
+		return t.tryJob(ctx, insert)
+	}
+	if err := t.flushBatches(ctx); err != nil {
+		return false, err
+	}
 	st := t.store.texts.TriedInsert(insert)
 	st.OnRow = func([]any) { t.wrote, isInserted = true, true }
-	if insert.Lock == nil {
-		t.renewState(st)
-		err = t.run(ctx, st)
-		return isInserted, err
-	}
 	before, after := t.body.beforeLock(insert.Lock)
 	if err = t.run(ctx, append(append(before, st), after...)...); err != nil {
 		return false, err
