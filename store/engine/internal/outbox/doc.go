@@ -5,7 +5,8 @@
 //
 //  1. A send or a commit puts an idle owner into the index of due owners, under the kind of its first effect. An effect
 //     with a time of its own gets a timer instead, and a claim queues it when that time has come (timers.go).
-//     A send that expects a new key tries its inserts in place of the read of that key (send.go).
+//     A send that expects a new key tries its inserts in place of the read of that key (send.go). The later sends of a
+//     handler share one read and one write (send_batch.go).
 //  2. A claim looks for due owners without a transaction (search.go). Then it locks some of them, reads their first
 //     effects, and writes their leases (claim.go).
 //  3. A settlement compares the lease's epoch, and records the receipts. It leaves the owner due under the kind of its
