@@ -346,7 +346,7 @@ func shapeOf(of any, r driver.Rows) shape {
 	c, isChange := of.(*driver.Change)
 	if r.Len() == 1 {
 		s.scalars = oneRow
-	} else if isChange && c.Kind == driver.Update && r.Len() >= manyRows {
+	} else if isChange && c.Kind != driver.Delete && r.Len() >= manyRows {
 		for column, first := range r.Row(0) {
 			_, varies := first.([]byte) // byte slices can't be compared with !=, so they count as varying
 			for i := column; i < len(r.Values) && !varies; i += r.Width {
@@ -360,8 +360,8 @@ func shapeOf(of any, r driver.Rows) shape {
 	return s
 }
 
-// manyRows is the number of rows from which a batch UPDATE sends a constant column as a single value, not as an array.
-// Smaller batches don't, because each combination of constant columns needs its own prepared statement.
+// manyRows is the number of rows from which an INSERT or UPDATE sends a constant column as a single value, not as an array.
+// Smaller writes don't, because each combination of constant columns needs its own prepared statement.
 const manyRows = 64
 
 // lookUpColumns returns the columns that the query's WHERE clause compares with parameters, in the parameters' order. A
