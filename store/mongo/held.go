@@ -22,10 +22,12 @@ import (
 //  5. the commit.
 //
 // A job with an id must know at once whether it is new. Its probes are a command of their own: see [joinedRequest.Try].
+// The later outbox messages of a handler are held back before they have locked their keys: see batches.go.
 //
 // These rules keep the delay from changing any result:
 //
-//   - Each read of the library comes after all that was held, so a request sees the writes of earlier ones.
+//   - Each read of the library comes after all that was held and could change its result. So a request sees the
+//     writes of earlier ones.
 //   - A request that has reserved a name or locked a row takes that lock before it returns.
 //   - If held writes fail, nothing commits, as after any other failure. Only InTx commits, and it sends them first. A caller's
 //     transaction can commit at any moment, so nothing is held there.
@@ -53,6 +55,18 @@ func (h *heldWork) expect(r *driver.Read) {
 	if !slices.ContainsFunc(h.expected, isSame) {
 		h.expected = append(h.expected, r)
 	}
+}
+
+// maxWritesBehindProbes bounds the search of [heldWork.canStayBehind].
+const maxWritesBehindProbes = 256
+
+// canStayBehind reports whether a probe for the one row of insert finds the same before and after the held writes.
+func (h *heldWork) canStayBehind(insert driver.Write) bool {
+	key := insert.Row(0)[:insert.Table.Key]
+	mayChangeRow := func(w driver.Write) bool {
+		return w.Table == insert.Table && (w.Kind != driver.Insert || w.Len() != 1 || driver.Compare(w.Row(0)[:len(key)], key) == 0)
+	}
+	return len(h.writes) <= maxWritesBehindProbes && !slices.ContainsFunc(h.writes, mayChangeRow)
 }
 
 // endRequest sends what a successful request has left, or holds it back.
@@ -109,19 +123,21 @@ func (t *Tx) finish(ctx context.Context, ofBody error) error {
 	if t.broken == nil && t.open.isOpen() && t.s.monitor.hasLostConnection(t.open.session) {
 		t.breakWith(ctx, errLostCommand)
 	}
-	if t.broken != nil || t.held.isEmpty() {
+	if t.broken != nil || t.held.isEmpty() && len(t.batches) == 0 {
 		return nil
 	}
 	if !t.open.isOpen() {
 		return store.ErrTxDone
 	}
-	err := t.newRequest().flush(ctx)
+	x := t.newRequest()
+	err := joinedRequest{Tx: x, transaction: x, state: t.txState}.flushAll(ctx)
 	if t.open.isOver() { // the writes went into another transaction, which is never committed
 		return store.ErrTxDone
 	}
 	if err == nil {
 		return nil
 	}
+	t.awaited = x.skipper.eagerRows()
 	t.breakWith(ctx, err)
 	if _, isUnusable := errors.AsType[*store.UnusableError](t.broken); isUnusable {
 		return t.s.checkLayoutUnchanged(ctx) // as the engine does after a request
@@ -161,6 +177,9 @@ func (r joinedRequest) Write(ctx context.Context, writes ...driver.Write) error 
 
 // DeleteAll implements [driver.Tx].
 func (r joinedRequest) DeleteAll(ctx context.Context, table *driver.Table, key ...any) (int, error) {
+	if err := r.flushBatches(ctx); err != nil {
+		return 0, err
+	}
 	r.noteChange(table)
 	return r.Tx.DeleteAll(ctx, table, key...)
 }
@@ -188,11 +207,13 @@ func (r joinedRequest) CanTry() bool { return r.CanDefer() }
 
 // Try implements [deferred.Trier]. A failed write would end the transaction, so Try only sends probes, for the
 // assumptions and for the keys of all rows. They see the snapshot that a read would, at a fraction of its cost. The
-// rows are then held back like other writes.
+// rows are then held back like other writes. So a series of jobs with ids takes one command for each.
 func (r joinedRequest) Try(ctx context.Context, insert deferred.Insert) (isInserted bool, _ error) {
 	t := r.transaction
-	if err := t.flush(ctx); err != nil {
-		return false, err
+	if insert.Assumed == nil || len(t.queued) > 0 || !t.held.canStayBehind(insert.Rows[0]) {
+		if err := r.flushAll(ctx); err != nil {
+			return false, err
+		}
 	}
 	b := t.newBulk()
 	var present, absent []*probe

@@ -15,7 +15,7 @@ type Batch interface {
 }
 
 // A Batcher is a [driver.Tx] that can keep a [Batch] open between requests. It flushes the batch before any later read,
-// statement of the user's, savepoint or commit. So nobody in the transaction can tell that the work was delayed.
+// savepoint or commit. So later requests can't tell that the work was delayed.
 type Batcher interface {
 	// CanBatch reports whether the other methods may be called.
 	CanBatch() bool
