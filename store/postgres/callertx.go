@@ -6,12 +6,12 @@ import (
 	"errors"
 	"reflect"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/internal/deferred"
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/jackc/pgx/v5"
 )
@@ -21,6 +21,9 @@ import (
 // [Store.Tx] and [Store.TxSQL] run requests in a transaction that the caller begins and commits. The library can't
 // repeat such a transaction, or add anything to its COMMIT. So each write is sent at once, inside a savepoint, and
 // [Tx.Committed] does what must follow the commit.
+//
+// A request usually takes two round trips: one for the savepoint and its reads, and one for its writes and the release.
+// A tried insert needs no read, so it can take one: see [callersRequest.Try].
 
 // Tx lets requests join a transaction that you have begun on the store's database. They
 // commit together with your own statements, or not at all. After your Commit has returned
@@ -34,7 +37,8 @@ func (s *Store) Tx(tx pgx.Tx) *Tx {
 	return t
 }
 
-// TxSQL is [Store.Tx] for users of database/sql, with any driver. Each statement is a round trip there.
+// TxSQL is [Store.Tx] for users of database/sql, with any driver. On a handle from [OpenDB] or [Connector], it takes
+// as few round trips as with pgx. On any other handle, each statement is a round trip.
 func (s *Store) TxSQL(tx *sql.Tx) *Tx {
 	t := s.join(tx == nil)
 	if t.broken == nil {
@@ -66,9 +70,10 @@ func (s *Store) join(none bool) *Tx {
 // the request fails.
 func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(context.Context, driver.Tx) error) error {
 	started := time.Now()
-	savepoint := &pgsql.Statement{Text: "SAVEPOINT countersign_request"}
-	x.queued = []*pgsql.Statement{savepoint, t.askCallersState()}
-	err := body(ctx, x)
+	request := &callersRequest{transaction: x, tx: t}
+	request.queueSavepoint()
+	err := body(ctx, request)
+	savepoint := request.savepoint
 	switch {
 	case x.failed != nil:
 		return t.undoFrom(ctx, savepoint, x.failed, started)
@@ -96,10 +101,75 @@ func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(contex
 	if !x.skipsLocked {
 		t.queueWAL(x)
 	}
-	if e := x.run(late, &pgsql.Statement{Text: "RELEASE SAVEPOINT countersign_request"}); e != nil {
+	if e := x.run(late, &pgsql.Statement{Text: releaseRequestSavepoint}); e != nil {
 		return t.undo(ctx, e, started)
 	}
 	return err
+}
+
+const (
+	setRequestSavepoint     = "SAVEPOINT countersign_request"
+	releaseRequestSavepoint = "RELEASE " + setRequestSavepoint
+)
+
+// A callersRequest is the [driver.Tx] of one request in a caller's transaction.
+type callersRequest struct {
+	*transaction
+	tx        *Tx
+	savepoint *pgsql.Statement // sets the request's current savepoint
+}
+
+var _ deferred.Comparer = (*callersRequest)(nil)
+
+// queueSavepoint makes the request's next round trip begin with a new savepoint.
+func (r *callersRequest) queueSavepoint() {
+	r.savepoint = &pgsql.Statement{Text: setRequestSavepoint}
+	r.queued = []*pgsql.Statement{r.savepoint, r.tx.askCallersState()}
+	r.sent = false
+}
+
+// CanTry implements [deferred.Trier]. Any isolation level will do, because the insert's checks see the snapshot that a
+// read would see. For the clock, see [transaction.canSkipRead].
+func (r *callersRequest) CanTry() bool { return r.store.options.Clock == nil }
+
+// Try implements [deferred.Trier]. If nothing could make the request undo its insert, one round trip has all of it: the
+// savepoint, the insert with its notification, and the release. If the request goes on, it gets a new savepoint.
+//
+// An insert must be undone if the caller has ended the transaction of the Tx's earlier requests, and begun another. So
+// a later request keeps its savepoint until it has seen the transaction's state.
+func (r *callersRequest) Try(ctx context.Context, insert deferred.Insert) (isInserted bool, _ error) {
+	ctx, cancel := withGracePeriod(ctx) // as for any write
+	defer cancel()
+	isSameTransaction := r.snapshot.transaction == 0 || r.sent && !r.tx.wasEnded
+	isFinal := isSameTransaction && !r.wrote
+	var notify []any
+	if isFinal && insert.Notice != "" && !r.store.options.PollOnly {
+		notify = r.tx.notifyArguments(insert.Notice)
+	}
+	st := r.store.texts.TriedInsert(insert, notify...)
+	st.OnRow = func([]any) { isInserted = true }
+	statements := []*pgsql.Statement{st}
+	if isFinal {
+		statements = append(statements, &pgsql.Statement{Text: releaseRequestSavepoint})
+	}
+	if err := r.run(ctx, statements...); err != nil {
+		return false, err
+	}
+	if isFinal {
+		r.queueSavepoint()
+	} else {
+		r.wrote = r.wrote || isInserted
+	}
+	if !isInserted {
+		return false, nil
+	}
+	for _, w := range insert.Rows {
+		r.snapshot.markChanged(w.Table, false)
+	}
+	if notify != nil {
+		r.tx.keepIfUnsent(insert.Notice, st.Row[1])
+	}
+	return true, nil
 }
 
 var callersState = newStateQuery(", (pg_catalog.date_part('epoch', pg_catalog.now()) * 1000000)::bigint", driver.Integer)
@@ -134,15 +204,25 @@ const notifyLock = 0x636f756e74657230 // "counter0"
 func (t *Tx) queueNotifications(x *transaction) {
 	for _, text := range x.notifications {
 		x.queued = append(x.queued, &pgsql.Statement{
-			Text:  "SELECT CASE WHEN pg_catalog.pg_try_advisory_xact_lock($1::bigint) THEN pg_catalog.pg_notify($2::text, $3::text)::text END",
-			Args:  []any{int64(notifyLock), channel(t.store.options.Schema), text},
+			Text:  tryNotify,
+			Args:  t.notifyArguments(text),
 			Types: []driver.Type{driver.Text},
-			OnRow: func(row []any) {
-				if row[0] == nil && !slices.Contains(t.notifications, text) {
-					t.notifications = append(t.notifications, text)
-				}
-			},
+			OnRow: func(row []any) { t.keepIfUnsent(text, row[0]) },
 		})
+	}
+}
+
+var tryNotify = "SELECT " + pgsql.TryNotify(1)
+
+// notifyArguments returns the arguments with which [pgsql.TryNotify] sends text.
+func (t *Tx) notifyArguments(text string) []any {
+	return []any{int64(notifyLock), channel(t.store.options.Schema), text}
+}
+
+// keepIfUnsent leaves a notification to [Tx.Committed] if result, that of [pgsql.TryNotify], says that it was not sent.
+func (t *Tx) keepIfUnsent(text string, result any) {
+	if result == nil && !slices.Contains(t.notifications, text) {
+		t.notifications = append(t.notifications, text)
 	}
 }
 
@@ -170,7 +250,7 @@ func (t *Tx) undo(ctx context.Context, err error, started time.Time) error {
 	}
 	ctx, cancel := withGracePeriod(ctx)
 	defer cancel()
-	for _, text := range []string{"ROLLBACK TO SAVEPOINT countersign_request", "RELEASE SAVEPOINT countersign_request"} {
+	for _, text := range []string{"ROLLBACK TO SAVEPOINT countersign_request", releaseRequestSavepoint} {
 		// One after the other: a transaction that failed takes the first only.
 		if t.s.run(ctx, &pgsql.Statement{Text: text}) != nil {
 			t.broken = err
@@ -221,41 +301,4 @@ func (t *Tx) sendNotifications() {
 	if len(notifications) > 0 { // the store can be nil
 		t.store.notify(notifications)
 	}
-}
-
-// A callersSession is the session of a caller's transaction. The server answers the COMMIT of a failed transaction with
-// a rollback, and no error. pgx reports that, but other drivers, such as bun's, return nil. So on those the session
-// finds out the id of its transaction, and the server can be asked for the outcome.
-type callersSession struct {
-	sqlSession
-	id int64 // 0 on pgx, and until a request has written
-}
-
-// run implements [session]. Each request that writes ends with the release of its savepoint.
-func (s *callersSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
-	last := len(statements) - 1
-	if s.witness.conn != nil || s.id != 0 || last < 0 || !strings.HasPrefix(statements[last].Text, "RELEASE SAVEPOINT ") {
-		return s.sqlSession.run(ctx, statements...)
-	}
-	ask := &pgsql.Statement{Text: "SELECT pg_catalog.txid_current_if_assigned()", Types: []driver.Type{driver.Integer}}
-	ask.OnRow = func(row []any) { s.id, _ = row[0].(int64) }
-	return s.sqlSession.run(ctx, slices.Insert(slices.Clone(statements), last, ask)...)
-}
-
-// isCommitted reports whether a caller's transaction is committed, given that its Commit has returned nil.
-func (t *Tx) isCommitted() bool {
-	s, ok := t.s.(*callersSession)
-	if !ok || s.id == 0 {
-		return true
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), answerTimeout)
-	defer cancel()
-	conn, err := t.store.shared.confirming.Acquire(ctx)
-	if err != nil {
-		return false
-	}
-	defer conn.Release()
-	var status string
-	err = conn.QueryRow(ctx, "SELECT pg_catalog.txid_status($1::bigint)", s.id).Scan(&status)
-	return err == nil && status == "committed"
 }

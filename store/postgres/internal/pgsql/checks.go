@@ -60,9 +60,16 @@ const (
 	selectVerdict = "SELECT CASE WHEN wanted THEN 1::bigint ELSE 0::bigint END FROM verdict"
 )
 
+// TryNotify returns an SQL expression that sends a notification if it gets an advisory lock, and is NULL otherwise. Its
+// three parameters are the lock, the channel and the payload. first is the number of the first.
+func TryNotify(first int) string {
+	return fmt.Sprintf("CASE WHEN pg_catalog.pg_try_advisory_xact_lock($%d::bigint)"+
+		" THEN pg_catalog.pg_notify($%d::text, $%d::text)::text END", first, first+1, first+2)
+}
+
 // try builds the text of a tried insert. The first insert finds out through ON CONFLICT whether its key is taken, and
 // the other writes depend on it. A look-up of that key would cost the server more than the insert does.
-func (b *builder) try(checks, writes []shape) *text {
+func (b *builder) try(checks, writes []shape, notifies bool) *text {
 	const always = "CASE WHEN true THEN "
 	conditions := []string{"true"}
 	for _, s := range checks {
@@ -76,6 +83,9 @@ func (b *builder) try(checks, writes []shape) *text {
 		sql += fmt.Sprintf(",\np%d AS (%s)", i, b.change(s, isInserted))
 	}
 	made := &text{sql: sql + "\n" + second + " RETURNING 1::bigint"}
+	if notifies {
+		made.sql += ", " + TryNotify(b.n+1)
+	}
 	if b.planning != AnyPlan {
 		restores := "CASE WHEN pg_catalog.num_nulls(" + PlannerSettings[b.planning].Restore + ") = 0 THEN "
 		made.restoring = strings.Replace(made.sql, always, restores, 1)

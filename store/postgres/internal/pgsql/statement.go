@@ -158,7 +158,10 @@ func appendWrites(shapes []shape, args []any, writes []driver.Write) ([]shape, [
 // deferredArgs is the initial capacity of the argument list in [Texts.DeferredInsert] and [Texts.TriedInsert].
 const deferredArgs = 64
 
-var verdictTypes = []driver.Type{driver.Integer}
+var (
+	verdictTypes   = []driver.Type{driver.Integer}
+	notifyingTypes = []driver.Type{driver.Integer, driver.Text}
+)
 
 // DeferredInsert returns an optimistic INSERT, which trusts cached rows such as the job's kind and queue. The statement
 // fails with [WrongAssumption] if one of those rows has changed in the database. If the optional query insert.Unless
@@ -184,17 +187,22 @@ func (t *Texts) DeferredInsert(insert deferred.Insert) *Statement {
 
 // TriedInsert returns the conditional insert for [deferred.Comparer.Try]. The statement writes nothing if a cached row
 // that the insert relies on has changed, or if the first new row's key exists already. It returns rows only if it has
-// written.
-func (t *Texts) TriedInsert(insert deferred.Insert) *Statement {
+// written. notify is empty, or has the arguments of [TryNotify], whose result is then the second column.
+func (t *Texts) TriedInsert(insert deferred.Insert, notify ...any) *Statement {
 	shapes, args := make([]shape, 0, MaxShapes), make([]any, 0, deferredArgs) // shapes stays on the stack
 	if insert.Assumed != nil {
 		shapes, args = appendChecks(shapes, args, expected, insert.Assumed.Reads()...)
 	}
 	checks := len(shapes)
 	shapes, args = appendWrites(shapes, args, insert.Rows)
-	made := t.text("try", shapes, func(b *builder) *text { return b.try(shapes[:checks], shapes[checks:]) })
+	how, types := "try", verdictTypes
+	if len(notify) > 0 {
+		how, types = "try and notify", notifyingTypes
+		args = append(args, notify...)
+	}
+	made := t.text(how, shapes, func(b *builder) *text { return b.try(shapes[:checks], shapes[checks:], len(notify) > 0) })
 	return &Statement{
-		Text: made.sql, Args: args, Types: verdictTypes, isWrite: true, Planning: made.planning, restoring: made.restoring,
+		Text: made.sql, Args: args, Types: types, isWrite: true, Planning: made.planning, restoring: made.restoring,
 	}
 }
 
