@@ -181,6 +181,7 @@ func (t *Tx) askCallersState() *pgsql.Statement {
 	return t.store.ask(callersState, func(row []any) {
 		t.snapshot.sessionState = t.store.recordState(row)
 		t.snapshot.transaction = row[stateColumns].(int64)
+		t.store.hasSeenCallersTx.Store(true)
 		t.wasEnded = before != 0 && before != t.snapshot.transaction
 	})
 }

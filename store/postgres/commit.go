@@ -189,9 +189,10 @@ func rollback(conn *pgx.Conn) {
 type sessionState struct {
 	server serverID // identifies the server process; 0 until the server has answered
 	// transaction identifies a transaction that the user has begun, by its start time in microseconds.
-	transaction int64
-	hasStandby  bool // commits wait for a synchronous standby
-	hasSnapshot bool // all statements read one snapshot: REPEATABLE READ or SERIALIZABLE
+	transaction    int64
+	hasStandby     bool // commits wait for a synchronous standby
+	hasSnapshot    bool // all statements read one snapshot: REPEATABLE READ or SERIALIZABLE
+	isSerializable bool
 }
 
 // A serverID identifies a server process, and changes with a restart or a failover. It is the server's start time in
@@ -258,9 +259,13 @@ func (s *Store) recordState(row []any) sessionState {
 	names, isText := row[1].(string)
 	level, _ := row[2].(string)
 	state := sessionState{
-		server:      serverID(row[0].(int64)),
-		hasStandby:  names != "",
-		hasSnapshot: !strings.HasPrefix(level, "read "),
+		server:         serverID(row[0].(int64)),
+		hasStandby:     names != "",
+		hasSnapshot:    !strings.HasPrefix(level, "read "),
+		isSerializable: level == string(pgx.Serializable),
+	}
+	if state.isSerializable {
+		s.hasSeenSerializable.Store(true)
 	}
 	if !isText || names != "" {
 		s.hasNamedStandby.Store(true)

@@ -46,6 +46,11 @@ var (
 
 // readOnSideConn reads what is committed now, outside of the transaction.
 func (t *transaction) readOnSideConn(ctx context.Context, limit time.Duration, reads []*driver.Read) error {
+	return t.queryOnSideConn(ctx, limit, t.store.texts.Find(reads...))
+}
+
+// queryOnSideConn is [transaction.readOnSideConn] for statements.
+func (t *transaction) queryOnSideConn(ctx context.Context, limit time.Duration, queries ...*pgsql.Statement) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	conn, err := t.store.shared.reading.Acquire(ctx)
@@ -54,7 +59,8 @@ func (t *transaction) readOnSideConn(ctx context.Context, limit time.Duration, r
 	}
 	defer conn.Release()
 	var state sessionState
-	err = pgxSession{conn}.run(ctx, &pgsql.Statement{Text: beginReadCommitted}, t.store.askState(&state), t.store.texts.Find(reads...), &pgsql.Statement{Text: "COMMIT"})
+	statements := append([]*pgsql.Statement{{Text: beginReadCommitted}, t.store.askState(&state)}, queries...)
+	err = pgxSession{conn}.run(ctx, append(statements, &pgsql.Statement{Text: "COMMIT"})...)
 	if err == nil && state.server != t.snapshot.server {
 		t.store.shared.reading.Reset()
 		return errOtherServer

@@ -50,6 +50,10 @@ type transaction struct {
 	reliesOnAbsence bool
 	skipsLocked     bool // the transaction has read with SKIP LOCKED, as a poll for work does
 
+	// unlockedTables are the tables on which the call's reads must take no predicate locks: see predicate_locks.go.
+	unlockedTables []*driver.Table
+	isRepeated     bool // the call runs again in a caller's transaction, because a row that it inserted was there
+
 	// estimatesTime makes Now estimate the server's time from an earlier answer, so that locking reads need not query
 	// the server's clock.
 	estimatesTime bool
@@ -81,6 +85,10 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 		if err := t.flushBatches(ctx); err != nil {
 			return err
 		}
+	}
+	reads, err := t.readWithoutPredicateLocks(ctx, reads)
+	if err != nil {
+		return err
 	}
 	var statements []*pgsql.Statement
 	var locks []*driver.Read
@@ -134,8 +142,7 @@ func hasLookUps(r *driver.Read) bool { return r.LookUps.Len() > 0 }
 // it can. That avoids SERIALIZABLE's predicate locks on the library's index pages, through which handlers of unrelated
 // messages would abort each other.
 func (t *transaction) readUnlocked(ctx context.Context, reads []*driver.Read) error {
-	s := t.snapshot
-	if s != nil && t.body != nil && !t.locked && t.store.expectsSnapshot.Load() && !slices.ContainsFunc(reads, s.isPinned) {
+	if s := t.snapshot; t.canUseSideConnForAll(reads) {
 		if err := t.run(ctx); err != nil { // send the queued statements first: they may take an advisory lock
 			return err
 		}
@@ -151,6 +158,12 @@ func (t *transaction) readUnlocked(ctx context.Context, reads []*driver.Read) er
 		return err
 	}
 	return t.checkSnapshot(ctx, reads)
+}
+
+// canUseSideConnForAll reports whether [transaction.readUnlocked] would try all these reads on a second connection.
+func (t *transaction) canUseSideConnForAll(reads []*driver.Read) bool {
+	mustStay := func(r *driver.Read) bool { return hasLookUps(r) && (r.Lock || t.snapshot.isPinned(r)) }
+	return t.snapshot != nil && t.body != nil && !t.locked && t.store.expectsSnapshot.Load() && !slices.ContainsFunc(reads, mustStay)
 }
 
 // sortLookUps sorts the keys that a locking read looks up, so that two transactions that lock the same rows do so in

@@ -209,7 +209,7 @@ func (j joined) Transact(ctx context.Context, body func(context.Context, driver.
 			return err
 		}
 		t.isUsed = true
-		x := &transaction{store: t.store, s: t.s, body: t.body, snapshot: &t.snapshot}
+		x := &transaction{store: t.store, s: t.s, body: t.body, snapshot: &t.snapshot, isRepeated: n > 1}
 		if t.body != nil {
 			return t.inBody(ctx, x, body)
 		}

@@ -26,7 +26,8 @@ func (r *Relays) addToBatch(tx driver.Tx, messages []*outgoing) bool {
 	if !ok || !r.handle.Joined {
 		return false
 	}
-	isFirstCall := !r.hasSent.Swap(true)
+	isFirstCall := !r.hasSent
+	r.hasSent = true
 	if isFirstCall || !batcher.CanBatch() || slices.ContainsFunc(messages, func(m *outgoing) bool { return !m.isNew }) {
 		return false
 	}
