@@ -97,7 +97,7 @@ type Recorder interface {
 //
 // On a database server, calling Record in a handler's transaction can make that handler run again. There, a job without
 // an ID is checked against a cached payload schema of its kind. The handler runs again if that schema or the queue has
-// changed.
+// changed. With many jobs that have an ID, it does only if that change happens while the handler runs.
 //
 // The errors are those of [Client.Record]. If you call Record again after an [*UnknownOutcomeError], only an ID
 // prevents a second job.

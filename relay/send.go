@@ -47,6 +47,9 @@ type Message struct {
 // all messages to one call if you can. A call takes at most [durable.MaxCommitItems] messages of [durable.MaxCommitBytes]
 // together, and keeps no reference to their payloads.
 //
+// In a handler on a database server, calls after the first can share their statements if their messages have no ID.
+// Their keys are then locked together, before the commit at the latest. On Postgres that is before your next statement.
+//
 // Each message is stored with its [Origin], so pass the context that your handler has received.
 //
 // On Postgres, close the rows of your queries first: a key or an id can't be looked up beside open rows.

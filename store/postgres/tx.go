@@ -53,6 +53,9 @@ import (
 // error can also mean that another transaction has changed the owner since yours began. Repeat the whole transaction
 // then.
 //
+// At SERIALIZABLE, transactions that enqueue unrelated jobs or outbox messages don't abort each other. They still can
+// if each uses one id or key in two calls, or several keys that exist already.
+//
 // Reads lock nothing. What they return may have changed when you write.
 //
 // It also has the methods of [store.Backend] and some more, which go doc does not show here.
