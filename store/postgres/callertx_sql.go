@@ -3,7 +3,6 @@ package postgres
 import (
 	"context"
 	sqldriver "database/sql/driver"
-	"slices"
 	"strings"
 
 	"github.com/countersign/countersign/store/driver"
@@ -67,9 +66,15 @@ func (s *callersSession) runSingly(ctx context.Context, statements []*pgsql.Stat
 	if s.witness.conn != nil || s.id != 0 || last < 0 || !strings.HasPrefix(statements[last].Text, "RELEASE SAVEPOINT ") {
 		return s.sqlSession.run(ctx, statements...)
 	}
+	if err := s.sqlSession.run(ctx, statements[:last]...); err != nil {
+		return err
+	}
+	if s.witness.conn != nil { // one of those statements has shown it
+		return s.sqlSession.run(ctx, statements[last])
+	}
 	ask := &pgsql.Statement{Text: "SELECT pg_catalog.txid_current_if_assigned()", Types: []driver.Type{driver.Integer}}
 	ask.OnRow = func(row []any) { s.id, _ = row[0].(int64) }
-	return s.sqlSession.run(ctx, slices.Insert(slices.Clone(statements), last, ask)...)
+	return s.sqlSession.run(ctx, ask, statements[last])
 }
 
 // isCommitted reports whether a caller's transaction is committed, given that its Commit has returned nil.

@@ -166,7 +166,7 @@ func TestRoundTripsOfACallersTransactionOnSQL(t *testing.T) {
 		})
 	}
 	own, other := postgres.OpenDB(s.Pool()), stdlib.OpenDBFromPool(s.Pool())
-	assert.Equal(t, 14, count(own))
+	assert.Equal(t, 9, count(own))
 	assert.Equal(t, 14, count(other))
 }
 
