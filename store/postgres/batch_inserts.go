@@ -140,6 +140,11 @@ func (t *transaction) tryJob(ctx context.Context, insert deferred.Insert) (isIns
 	st.OnRow = func([]any) { t.wrote, isInserted = true, true }
 	t.renewState(st)
 	err = t.run(ctx, st)
+	if isInserted && t.snapshot.hasSnapshot { // later reads of these tables must not move to a second connection
+		for _, w := range insert.Rows {
+			t.snapshot.markChanged(w.Table, false)
+		}
+	}
 	if isBuffered && isInserted && insert.Assumed != nil {
 		buffer.triesInARow = tries + 1
 		t.body.assume(insert.Assumed)

@@ -36,7 +36,7 @@ var _ deferred.Batcher = (*transaction)(nil)
 // reads must know at once which tables the transaction has written.
 func (t *transaction) CanBatch() bool {
 	buffer, isBuffered := t.s.(*bufferedSession)
-	return isBuffered && !buffer.isEager && !buffer.isSealed && len(t.queued) == 0 && t.CanTry()
+	return isBuffered && !buffer.isEager && !buffer.isSealed && len(t.queued) == 0 && t.CanTry() && !t.mayHaveSnapshot()
 }
 
 // maxOvertaken is how many buffered writes a request can overtake to join a batch. It bounds the search.

@@ -34,6 +34,15 @@ func (s *snapshot) isPinned(r *driver.Read) bool {
 	return changed || s.shown[r.Table]
 }
 
+// mayHaveSnapshot reports whether InTx's transaction is above READ COMMITTED. Before its first round trip, it goes by the
+// previous InTx.
+func (t *transaction) mayHaveSnapshot() bool {
+	if t.snapshot.server == 0 {
+		return t.store.expectsSnapshot.Load()
+	}
+	return t.snapshot.hasSnapshot
+}
+
 // sideConnTimeout is how long a read waits for a second connection if it can do without. Behind a pooler,
 // users' transactions can hold all that the server has. A snapshot of this age is too young to miss a
 // record that was written and pruned.

@@ -107,6 +107,22 @@ func TestUnrelatedSerializableHandlersEnqueueTwiceInOneRun(t *testing.T) {
 	}
 }
 
+func TestSerializableHandlerFindsItsTriedJob(t *testing.T) {
+	parallel(t)
+	s := openCounted(t, suiteDatabase(t, serverDSN(t)), pgx.Serializable)
+	require.NoError(t, errorOf(shipping.Record(t.Context(), s.Store, 0, nil)))
+	for _, id := range []string{"fills the cache", "is tried"} {
+		require.NoError(t, s.handle(t, id, func(ctx context.Context, tx *postgres.Tx) error {
+			for _, isDuplicate := range []bool{false, true} {
+				job, err := shipping.Record(ctx, tx, 0, &occurrence.RecordOptions{ID: id})
+				require.NoError(t, err)
+				assert.Equal(t, isDuplicate, job.AlreadyRecorded)
+			}
+			return nil
+		}))
+	}
+}
+
 // Each call has a Tx of its own, which knows nothing of the earlier ones.
 func TestSerializableEnqueueFindsTheRowsOfItsTransaction(t *testing.T) {
 	parallel(t)

@@ -406,7 +406,8 @@ func (t *transaction) CanDefer() bool {
 }
 
 // CanTry reports whether the engine may insert a row with one conditional INSERT, instead of reading first. That needs
-// READ COMMITTED. It implements [deferred.Comparer].
+// READ COMMITTED, or SERIALIZABLE, where the read's predicate locks do more harm than a check of the snapshot. It
+// implements [deferred.Comparer].
 //
 // Before the transaction's first round trip, its isolation level is unknown, so CanTry assumes that of the previous
 // InTx. A wrong guess is harmless, because a new transaction's snapshot is fresh at any level.
@@ -414,10 +415,10 @@ func (t *transaction) CanTry() bool {
 	if !t.canSkipRead() {
 		return false
 	}
-	if t.snapshot.server == 0 {
-		return t.body.opening != nil && !t.store.expectsSnapshot.Load()
+	if t.snapshot.server == 0 && t.body.opening == nil {
+		return false
 	}
-	return !t.snapshot.hasSnapshot
+	return !t.mayHaveSnapshot() || t.mayBeSerializable()
 }
 
 // canSkipRead reports whether a library call in InTx may insert rows without reading the database first.
