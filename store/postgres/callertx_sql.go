@@ -39,9 +39,9 @@ func (s *callersSession) run(ctx context.Context, statements ...*pgsql.Statement
 	return s.runSingly(ctx, statements[1:])
 }
 
-// A batchOffer lets the driver of [OpenDB] send several statements in one round trip, for which a *sql.Tx has no method.
-// It travels in the context of a request's SAVEPOINT. A [driverConn] sends the whole batch in place of that statement.
-// Other drivers ignore the offer, and send only the SAVEPOINT.
+// A batchOffer lets the driver of [OpenDB] send several statements in one round trip, which a *sql.Tx can't ask for. It
+// travels in the context of the first statement, and a [driverConn] sends the whole batch in place of that. Until one
+// is taken, offers go only with a request's SAVEPOINT, which other drivers then send alone.
 type batchOffer struct {
 	statements []*pgsql.Statement
 	conn       *pgx.Conn // the connection that has sent the statements, or nil

@@ -34,8 +34,8 @@ func (s *snapshot) isPinned(r *driver.Read) bool {
 	return changed || s.shown[r.Table]
 }
 
-// mayHaveSnapshot reports whether InTx's transaction is above READ COMMITTED. Before its first round trip, it goes by the
-// previous InTx.
+// mayHaveSnapshot reports whether InTx's transaction is above READ COMMITTED. Before its first round trip, it goes by
+// the previous InTx.
 func (t *transaction) mayHaveSnapshot() bool {
 	if t.snapshot.server == 0 {
 		return t.store.expectsSnapshot.Load()

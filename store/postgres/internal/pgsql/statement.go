@@ -368,7 +368,7 @@ func shapeOf(of any, r driver.Rows) shape {
 	return s
 }
 
-// manyRows is the number of rows from which an INSERT or UPDATE sends a constant column as a single value, not as an array.
+// manyRows is the number of rows from which an INSERT or UPDATE sends a constant column as one value, not an array.
 // Smaller writes don't, because each combination of constant columns needs its own prepared statement.
 const manyRows = 64
 
