@@ -11,8 +11,9 @@ import (
 // A turn lets one side work for a while, and returns its rate per second.
 type turn func() float64
 
-// compareTurns gives each side one turn in every iteration, and reports the medians of their rates and of the ratios. The sides
-// alternate in going first, so that a change in the machine's speed or in the size of the tables favours neither.
+// compareTurns gives each side one turn in every iteration, and reports the medians of their rates, and the median
+// and the range of the ratios. The sides alternate in going first, so that a change in the machine's speed or in the
+// size of the tables favours neither.
 func compareTurns(b *testing.B, unit, ratio string, this, peer turn) {
 	var rates, peerRates, ratios []float64
 	for b.Loop() {
@@ -32,6 +33,8 @@ func compareTurns(b *testing.B, unit, ratio string, this, peer turn) {
 	b.ReportMetric(median(rates), unit)
 	b.ReportMetric(median(peerRates), "peer/s")
 	b.ReportMetric(median(ratios), ratio)
+	b.ReportMetric(slices.Min(ratios), ratio+"-min")
+	b.ReportMetric(slices.Max(ratios), ratio+"-max")
 }
 
 func median(all []float64) float64 { return percentile(all, 50) }

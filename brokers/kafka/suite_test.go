@@ -165,18 +165,18 @@ func TestSuite(t *testing.T) {
 	})
 }
 
-func BenchmarkOnce(b *testing.B) {
-	c := realCluster(b)
-	brokerrun.CompareWithLoop(b, func(b *testing.B) brokerrun.Contest {
-		o := c.topic(b, 6)
-		return brokerrun.Contest{
-			Publish: func(ctx context.Context, key string, payload []byte) error { return o.publish(ctx, key, payload) },
-			Source: func() ack.Source {
-				return kafka.Source(o.member(), kafka.SourceOptions{Logger: slog.Default()})
-			},
-			Loop: o.plainLoop,
-		}
-	})
+func BenchmarkOnce(b *testing.B)    { brokerrun.CompareWithLoop(b, realCluster(b).newContest) }
+func BenchmarkOnceAll(b *testing.B) { brokerrun.CompareBatches(b, realCluster(b).newContest) }
+
+func (c *cluster) newContest(b *testing.B) brokerrun.Contest {
+	o := c.topic(b, 6)
+	return brokerrun.Contest{
+		Publish: func(ctx context.Context, key string, payload []byte) error { return o.publish(ctx, key, payload) },
+		Source: func() ack.Source {
+			return kafka.Source(o.member(), kafka.SourceOptions{Logger: slog.Default()})
+		},
+		Loop: o.plainLoop,
+	}
 }
 
 // plainLoop handles the records of each poll with a pool of workers, and then marks them for the client's background commit.

@@ -131,20 +131,27 @@ func TestSuite(t *testing.T) {
 
 func BenchmarkOnce(b *testing.B) {
 	serverenv.RabbitMQ.Address(b)
-	brokerrun.CompareWithLoop(b, func(b *testing.B) brokerrun.Contest {
-		q := newQueue(b, quorum())
-		publisher := rabbitmq.New(q.network.dial, toQueue(q.name))
-		return brokerrun.Contest{
-			Publish: func(ctx context.Context, key string, payload []byte) error {
-				pub := publication(string(payload))
-				pub.ID = key
-				pub.Owner = key // with one owner, Once would keep an order that the loop ignores
-				return publisher.Publish(ctx, pub)
-			},
-			Source: q.source,
-			Loop:   q.plainLoop,
-		}
-	})
+	brokerrun.CompareWithLoop(b, newContest)
+}
+
+func BenchmarkOnceAll(b *testing.B) {
+	serverenv.RabbitMQ.Address(b)
+	brokerrun.CompareBatches(b, newContest)
+}
+
+func newContest(b *testing.B) brokerrun.Contest {
+	q := newQueue(b, quorum())
+	publisher := rabbitmq.New(q.network.dial, toQueue(q.name))
+	return brokerrun.Contest{
+		Publish: func(ctx context.Context, key string, payload []byte) error {
+			pub := publication(string(payload))
+			pub.ID = key
+			pub.Owner = key // with one owner, Once would keep an order that the loop ignores
+			return publisher.Publish(ctx, pub)
+		},
+		Source: q.source,
+		Loop:   q.plainLoop,
+	}
 }
 
 // plainLoop has a pool of workers on one consumer, with the prefetch of a source.

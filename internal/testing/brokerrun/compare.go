@@ -2,6 +2,8 @@ package brokerrun
 
 import (
 	"context"
+	"fmt"
+	"iter"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -67,6 +69,58 @@ func compare[T once.Tx](b *testing.B, newContest func(b *testing.B) Contest, ope
 	b.ReportMetric(float64(handled)/loopTime.Seconds(), "loop-msgs/s")
 	b.ReportMetric(float64(handled)/onceTime.Seconds(), "once-msgs/s")
 	b.ReportMetric(loopTime.Seconds()/onceTime.Seconds(), "ratio")
+}
+
+// CompareBatches measures [ack.OnceAll], with small and with large batches, against [ack.Once]. It does not use the
+// contest's Loop. One iteration runs each size before and after Once, with 20,000 messages, or 1,000 with -short. Once
+// gets a quarter of those.
+func CompareBatches(b *testing.B, newContest func(b *testing.B) Contest) {
+	b.Helper()
+	b.Run("sqlite", func(b *testing.B) {
+		compareBatches(b, newContest, func() once.Database[*sqlite.Tx] { return sqlitetest.New(b).Open() })
+	})
+	b.Run("postgres", func(b *testing.B) {
+		compareBatches(b, newContest, func() once.Database[*postgres.Tx] { return postgrestest.New(b, "").Open() })
+	})
+}
+
+func compareBatches[T once.Tx](b *testing.B, newContest func(b *testing.B) Contest, open func() once.Database[T]) {
+	b.Helper()
+	count := 20_000
+	if testing.Short() {
+		count = 1000
+	}
+	var onceTime time.Duration
+	batchTimes := map[int]time.Duration{}
+	runBatches := func() {
+		for _, size := range []int{50, 1000} {
+			batchTimes[size] += timeRun(b, open(), newContest(b), count, runOnceAll[T](size))
+		}
+	}
+	for b.Loop() {
+		runBatches()
+		onceTime += timeRun(b, open(), newContest(b), count/4, runOnce)
+		runBatches()
+	}
+	b.ReportMetric(0, "ns/op")
+	onceRate := float64(b.N*count/4) / onceTime.Seconds()
+	for size, took := range batchTimes {
+		rate := float64(2*b.N*count) / took.Seconds()
+		b.ReportMetric(rate, fmt.Sprint("msgs/s-", size))
+		b.ReportMetric(rate/onceRate, fmt.Sprint("x-once-", size))
+	}
+}
+
+func runOnceAll[T once.Tx](concurrency int) func(context.Context, once.Database[T], Contest, func()) error {
+	return func(ctx context.Context, db once.Database[T], c Contest, step func()) error {
+		handle := func(_ context.Context, _ T, batch iter.Seq2[context.Context, ack.Message]) error {
+			for range batch {
+				step()
+			}
+			return nil
+		}
+		return ack.OnceAll(ctx, c.Source(), db, "compare", handle, ack.Options{Concurrency: concurrency})
+	}
 }
 
 func runLoop[T once.Tx](ctx context.Context, db once.Database[T], c Contest, step func()) error {

@@ -94,6 +94,11 @@ func rate(benchmark, unit string) cell   { return figure(formatRate, benchmark, 
 func tenths(benchmark, unit string) cell { return figure(decimals(1), benchmark, unit) }
 func whole(benchmark, unit string) cell  { return figure(decimals(0), benchmark, unit) }
 
+// ratioWithRange returns a cell with the median and the range of a benchmark whose sides take turns.
+func ratioWithRange(benchmark, unit string) cell {
+	return text("%s (%s – %s)", ratio(benchmark, unit), ratio(benchmark, unit+"-min"), ratio(benchmark, unit+"-max"))
+}
+
 // divided is like amount, for a metric in a smaller unit than the page's.
 func divided(by float64, benchmark, unit string) cell {
 	return figure(func(value float64) string { return formatAmount(value / by) }, benchmark, unit)

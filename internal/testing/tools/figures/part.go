@@ -30,8 +30,8 @@ var onRAMDisk = []string{"-tmpfs"}
 
 // allParts are in the order in which they run.
 var allParts = []part{
-	lifePart, messagesPart, oncePart, jobsPart, ownTransactionPart, limitsPart, fleetPart, burstPart, remotePart, languagesPart, flowsPart, roundsPart, replayPart, outboxPart,
-	mongoPart, ownersPart, commandsPart, readModelsPart, livePart, rebuildPart, growthPart, claimsPart, consolePart, schemasPart, telemetryPart, brokersPart, buildPart, failoverPart, countsPart,
+	lifePart, messagesPart, oncePart, batchesPart, jobsPart, ownTransactionPart, limitsPart, fleetPart, burstPart, remotePart, languagesPart, flowsPart, roundsPart, replayPart, outboxPart,
+	mongoPart, ownersPart, commandsPart, readModelsPart, livePart, rebuildPart, growthPart, claimsPart, consolePart, schemasPart, telemetryPart, brokersPart, brokerBatchesPart, buildPart, failoverPart, countsPart,
 	roundsSizePart, heapPart, idlePart, shardsPart,
 }
 
