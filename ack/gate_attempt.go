@@ -129,7 +129,8 @@ func (t *task) storeLateEvidence(proved <-chan Evidence) {
 // abandon neither acknowledges the message nor gives it back, because its handler still runs. The message comes again after the
 // reservation and the broker's timeout.
 func (t *task) abandon() verdict {
-	t.log.ErrorContext(t.ctx, "ack: a message is left to the broker, because its handler does not return")
+	t.log.ErrorContext(t.ctx, "ack: a message is left to the broker, because its handler does not return", "error",
+		fmt.Sprintf("raise the contract's Lease.Cap, which allows %v, or pass the context to all that can block", t.callLimit()))
 	const reason = "its handler does not return"
 	if !t.writing.Load() { // else the letter may have to wait for the handler
 		t.storeProvisionalLetter(reason)

@@ -147,14 +147,18 @@ func TestStepEndsAtItsTimeoutEvenIfItsFunctionDoesNot(t *testing.T) {
 		w := newWorld(t)
 		w.start()
 		stuck := make(chan struct{})
-		defer close(stuck)
-		w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		worker, log := w.deployWithLog(func(f *flow.Run, _ string) (string, error) {
 			return flow.Step(f, "ship", func(context.Context, string) (string, error) {
 				<-stuck
 				return "late", nil
 			}, flow.Timeout(time.Second), flow.Attempts(1))
-		}))
-		w.requireHeld("did not return in time")
+		})
+		w.work(worker)
+		time.Sleep(time.Second)
+		close(stuck)
+		synctest.Wait()
+		w.requireHeld("did not return in time after its context had ended: raise its Timeout of 1s")
+		assert.Regexp(t, "succeeded too late.*Timeout of 1s", log.String())
 	})
 }
 
