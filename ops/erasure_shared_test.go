@@ -156,6 +156,10 @@ func TestJobOfAProjectionHasItsOwnersAsker(t *testing.T) {
 		assert.Len(s, s.workAfter(0), 2)
 		assert.Zero(s, erase())
 		assert.Equal(s, []string{`"totals"`}, s.payloads())
+
+		// A projection that has read the records before the erasure would store a job that is nobody's.
+		_, err = subjectJob.Record(datasubject.ForOwner(s.Context(), "booking-1"), s.db, "late mail", nil)
+		assert.ErrorIs(s, err, countersign.ErrRetryable)
 	})
 }
 
