@@ -125,6 +125,16 @@ func TestNewKeyTellsApartTwoDeliveriesOfOneKind(t *testing.T) {
 	})
 }
 
+func TestNewKeyEndsTheFailuresUnderTheFormerOne(t *testing.T) {
+	inReplayShop(t, func(s *replayShop) {
+		s.options.AttemptLimit = 0
+		s.deliver(hasBug, payment())
+		assert.Positive(s, rowsOfFailures(s.T, s.db))
+		s.deliver(succeeds, withOwnKey(payment(), secondTime))
+		assert.Zero(s, rowsOfFailures(s.T, s.db))
+	})
+}
+
 // A wrappedTx hides the shortcuts of its backend.
 type wrappedTx struct{ *memory.Tx }
 
