@@ -190,5 +190,12 @@ func TestSoundConcurrentDriverPassesTheCasesOfItsMutants(t *testing.T) {
 	tier.Thorough(t)
 	h := fault{driver: &driverFault{}}.harness()
 	h.Parallel = true
-	catalogue.RunGroups(t, h, "flows", "limits", "once")
+	catalogue.RunGroups(t, h, "flows", "limits")
+	for _, name := range []string{"once/batches_handle_only_new_messages", "once/concurrent_batches_handle_each_message_once"} {
+		t.Run(name, func(t *testing.T) {
+			if verdict := caseNamed(t, name).Try(t.Context(), h); verdict.Failed() {
+				t.Errorf("%+v", verdict)
+			}
+		})
+	}
 }

@@ -35,6 +35,8 @@ import (
 var answerHead = table.With(schema.AnswerByID, table.Confirmed,
 	table.Show("handler message_id body_sum refused answered_at published_at"))
 
+var idsOfHandler = table.NewQuery(schema.MessageIDTable, "handler", "", table.Show("handler"))
+
 var batchAnswer = []byte(batch.Answer)
 
 // InsertAnswers implements [batch.Port].
@@ -68,13 +70,10 @@ func sortValid(messages []*batch.Identity) []int {
 
 func insertAnswers(ctx context.Context, tx driver.Tx, messages []*batch.Identity, order []int) (batch.Inserted, error) {
 	lookUp := schema.FindAnswers(answerHead)
-	answers, watermarks := lookUp.Answers, table.Find(answerHead)
+	answers := lookUp.Answers
 	answers.LookUps.Values = make([]any, 0, answers.LookUps.Width*len(order))
-	for n, i := range order {
+	for _, i := range order {
 		m := messages[i]
-		if n == 0 || m.Handler != messages[order[n-1]].Handler {
-			watermarks.Add(schema.PrunedRow(m.Handler, time.Time{}))
-		}
 		answers.Add(schema.AnswerKey(m.Handler, m.ID))
 		for _, id := range m.OtherIDs {
 			answers.Add(schema.AnswerKey(m.Handler, id))
@@ -93,19 +92,46 @@ func insertAnswers(ctx context.Context, tx driver.Tx, messages []*batch.Identity
 		return batch.Inserted{}, err
 	}
 
-	lookUp.IDs.LookUps = answers.LookUps // both tables have the same key
-	if err := tx.Read(ctx, &lookUp.IDs.Read, &watermarks.Read); err != nil {
+	watermarks, err := readPruned(ctx, tx, messages, order, lookUp)
+	if err != nil {
 		return batch.Inserted{}, err
 	}
 	var corrections []driver.Write
-	if lookUp.IDs.Found.Len()+watermarks.Found.Len() > 0 {
+	if lookUp.IDs.Found.Len()+len(watermarks) > 0 {
 		inserted, first := rows, verdicts
-		verdicts, rows = decideBatch(messages, order, append(lookUp.Rows(), watermarks.Rows()...), now)
+		verdicts, rows = decideBatch(messages, order, append(lookUp.Rows(), watermarks...), now)
 		if !slices.EqualFunc(first, verdicts, func(a, b batch.Verdict) bool { return (a == batch.New) == (b == batch.New) }) {
 			corrections = []driver.Write{table.Delete(schema.AnswerTable, inserted...).Write, insertOf(rows)}
 		}
 	}
 	return batch.Inserted{Verdicts: verdicts, At: now}, tx.Write(ctx, append(corrections, schema.PutMessageIDs(rows...))...)
+}
+
+// readPruned returns the watermarks of the messages' handlers, and reads the ids that belong to lookUp's answers.
+//
+// Only the consumers of package ack store such ids. For other messages, one row of each handler shows whether there are
+// any, which saves a look-up for each message.
+func readPruned(
+	ctx context.Context, tx driver.Tx, messages []*batch.Identity, order []int, lookUp schema.AnswerLookUp,
+) ([]schema.AnswerRow, error) {
+	watermarks, anyIDs := table.Find(answerHead), table.Find(idsOfHandler)
+	anyIDs.Limit = 1
+	for n, i := range order {
+		if handler := messages[i].Handler; n == 0 || handler != messages[order[n-1]].Handler {
+			watermarks.Add(schema.PrunedRow(handler, time.Time{}))
+			anyIDs.Add(schema.MessageIDRow{Handler: handler})
+		}
+	}
+	lookUp.IDs.LookUps = lookUp.Answers.LookUps // both tables have the same key
+	if slices.ContainsFunc(messages, func(m *batch.Identity) bool { return m.KindSum != 0 || m.KeepsID }) {
+		err := tx.Read(ctx, &lookUp.IDs.Read, &watermarks.Read)
+		return watermarks.Rows(), err
+	}
+	err := tx.Read(ctx, &anyIDs.Read, &watermarks.Read)
+	if err == nil && anyIDs.Found.Len() > 0 {
+		err = tx.Read(ctx, &lookUp.IDs.Read)
+	}
+	return watermarks.Rows(), err
 }
 
 // insertOf returns the insert of some answers. It allocates their values at once.
