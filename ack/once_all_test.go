@@ -95,6 +95,21 @@ func TestBatchHasWhatHasArrived(t *testing.T) {
 	})
 }
 
+func TestBatchHasOneMessageOfAnOrderKey(t *testing.T) {
+	for _, isOrderedBySource := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			db := &meter{Store: memory.New()}
+			messages, keys := readings(5)
+			for i := range messages {
+				messages[i].OrderKey, messages[i].OrderedBySource = "meter-7", isOrderedBySource
+			}
+			db.consume(t, newBroker(messages...), ack.Options{}, nil)
+			assert.Equal(t, keys, db.counted())
+			assert.Len(t, db.committed, len(keys))
+		})
+	}
+}
+
 func TestBadMessageOfABatchFollowsTheRulesOfOnce(t *testing.T) {
 	for name, mishap := range map[string]func(context.Context) error{
 		"fails":              func(context.Context) error { return errors.New("no tariff") },
