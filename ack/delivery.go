@@ -125,7 +125,8 @@ func (d *delivery) withTenant(log *slog.Logger) *slog.Logger {
 }
 
 // A heldDelivery is a delivery whose answers go through the loop that holds it. The loop holds all deliveries of
-// [Once], and those of a gate that a broker can lose or must keep in order. It implements [receiver.Handler].
+// [Once], and those of a gate that a broker can lose or must keep in order. That includes all deliveries of a source
+// that is no [LimitedSource], except jobs. A heldDelivery implements [receiver.Handler].
 type heldDelivery struct {
 	receiver.Held
 	*delivery

@@ -84,6 +84,19 @@ func (g *Gate) takeFormerKey(ctx context.Context, d *delivery) (string, error) {
 	return m.Key, nil
 }
 
+// dropFormerCopy deletes the provisional letter that a handled message has under its former key. A message that has
+// only waited for its turn has such a letter, but no record. So nothing would end the letter, and its replay would
+// repeat the effect. A first delivery is left out, so that it costs no request.
+func (t *task) dropFormerCopy() {
+	d := t.delivery
+	if d.formerKey() == "" || d.hasFormerKey || d.message.ReceiveCount <= 1 {
+		return
+	}
+	if err := t.dropProvisional(t.stopped, d.message.withKey(d.formerKey())); err != nil {
+		t.log.WarnContext(t.ctx, "ack: the provisional letter of a handled message could not be deleted", "error", err)
+	}
+}
+
 // mayHaveFingerprint reports whether the record has one of a message's fingerprints, or one of a version that only a
 // newer worker can compare.
 func (r Record) mayHaveFingerprint(fingerprints []Fingerprint) bool {
@@ -106,6 +119,8 @@ func (r Record) isFormerRecordOf(m Message) bool {
 		return false // a dead letter can change its kind, but this one was a conflict
 	case r.Delivery == keys.Identity(m.ID): // as on Kafka, which counts anew after a restart
 		return true
+	case isSameKind && r.Deliveries > r.Attempts && !m.PublishedAt.IsZero() && !m.PublishedAt.After(r.ReceivedAt):
+		return true // the record names only its latest delivery, which may have been a duplicate of this one
 	case r.State == Acknowledged:
 		return isSameKind && m.isReturning()
 	case r.State == AcknowledgmentPending: // RabbitMQ confirms nothing, and gives each delivery a new id

@@ -135,6 +135,49 @@ func TestNewKeyEndsTheFailuresUnderTheFormerOne(t *testing.T) {
 	})
 }
 
+// A sourceWithKey decodes letters as a source with the option Key does.
+type sourceWithKey struct{ decodingSource }
+
+func (s sourceWithKey) DecodeLetter(e ack.Envelope) (ack.Message, error) {
+	m, err := s.decodingSource.DecodeLetter(e)
+	m.KeyIsCustom = true
+	return m, err
+}
+
+func TestNewKeyFindsTheAnswerOfAReplay(t *testing.T) {
+	inReplayShop(t, func(s *replayShop) {
+		m := payment()
+		s.deliver(hasBug, m)
+		s.start(sourceWithKey{decodingSource{make(handFedSource)}}, succeeds)
+		s.mark(m.Key)
+		assert.Len(s, s.takeRuns(), 2)
+		s.deliver(succeeds, withOwnKey(m))
+		assert.Empty(s, s.takeRuns())
+	})
+}
+
+func TestNewKeyEndsTheCopyOfAMessageThatHasWaited(t *testing.T) {
+	inReplayShop(t, func(s *replayShop) {
+		contract := gateOfOrders()
+		contract.Retry.AttemptLimit = 100
+		failing, waiting := datedOrder("failing"), payment()
+		failing.OrderKey, waiting.OrderKey = "ann", "ann"
+		s.deliverToGate(contract, errBankClosed, failing, waiting)
+		before := rowsOfFailures(s.T, s.db)
+		s.deliverToGate(contract, nil, withOwnKey(waiting, secondTime))
+		assert.Less(s, rowsOfFailures(s.T, s.db), before)
+	})
+}
+
+func TestNewKeyFindsARecordThatHasServedADuplicate(t *testing.T) {
+	forBothConsumers(t, func(s *replayShop, deliver func(...ack.Message) int) {
+		m, duplicate := payment(), payment()
+		otherID(&duplicate)
+		assert.Equal(s, 1, deliver(m, duplicate))
+		assert.Zero(s, deliver(withOwnKey(m), withOwnKey(duplicate)))
+	})
+}
+
 // A wrappedTx hides the shortcuts of its backend.
 type wrappedTx struct{ *memory.Tx }
 

@@ -93,6 +93,8 @@ func decodeLetter(ctx context.Context, s ReplaySource, h deadletter.Head, c dead
 	}
 	if e.NeedsKey { // it belongs to the new key
 		m.IDIsPosition = decoded.IDIsPosition
+	} else if h.KindSum != 0 { // the letter has a default key, even if its source has got the option Key since
+		m.KeyIsCustom = false
 	}
 	return m, ""
 }

@@ -133,6 +133,7 @@ func (in *intake[M, D]) start(d D, freePlace func()) {
 }
 
 // newHold returns a delivery as the loop holds it, with its turn. It returns nil if a gate and the broker need no help with it.
+// A source that doesn't tell its limit of deliveries is silent. Its deliveries are held in an outage: see silence.go.
 func (in *intake[M, D]) newHold(d D, freePlace func()) *Held {
 	limit := deliveryLimit(in.source)
 	original := d.Message()
