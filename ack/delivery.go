@@ -136,6 +136,7 @@ type heldDelivery struct {
 	handledAs  string          // the key that the handler of Once got
 	failures   int             // of that handler, with this delivery
 	errorText  string          // of its latest failure, for the dead letter
+	newKey     string          // of a replay: see [findNewKey]
 	isSpared   bool            // it is the replay of a letter to which the watermark of that handler does not apply
 
 	telemetry countersign.Telemetry // nil, or continues the operation that a batch of [OnceAll] has begun

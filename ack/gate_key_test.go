@@ -141,6 +141,9 @@ type sourceWithKey struct{ decodingSource }
 func (s sourceWithKey) DecodeLetter(e ack.Envelope) (ack.Message, error) {
 	m, err := s.decodingSource.DecodeLetter(e)
 	m.KeyIsCustom = true
+	if e.NeedsKey {
+		m.Key = withOwnKey(payment()).Key
+	}
 	return m, err
 }
 
@@ -154,6 +157,24 @@ func TestNewKeyFindsTheAnswerOfAReplay(t *testing.T) {
 		s.deliver(succeeds, withOwnKey(m))
 		assert.Empty(s, s.takeRuns())
 	})
+}
+
+func TestReplayFindsTheAnswerUnderANewKey(t *testing.T) {
+	for _, attemptLimit := range []int{0, 1} { // the letter is provisional, or final
+		inReplayShop(t, func(s *replayShop) {
+			s.options.AttemptLimit = attemptLimit
+			m := payment()
+			s.deliver(hasBug, m)
+			s.deliver(succeeds, withOwnKey(m)) // a first delivery again, as after a restart on Kafka
+			s.takeRuns()
+			s.start(sourceWithKey{decodingSource{make(handFedSource)}}, succeeds)
+			time.Sleep(2 * time.Hour) // a provisional letter can't be marked earlier
+			s.mark(m.Key)
+			assert.Empty(s, s.takeRuns())
+			time.Sleep(time.Hour)
+			assert.Zero(s, rowsOfFailures(s.T, s.db))
+		})
+	}
 }
 
 func TestNewKeyEndsTheCopyOfAMessageThatHasWaited(t *testing.T) {

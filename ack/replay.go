@@ -99,6 +99,21 @@ func decodeLetter(ctx context.Context, s ReplaySource, h deadletter.Head, c dead
 	return m, ""
 }
 
+// findNewKey returns the key that the option Key of a source gives a letter's message, if the letter has stored another
+// one. A delivery may have been handled under that key since the option was added. The result is "" if there is none.
+func findNewKey(ctx context.Context, s ReplaySource, h deadletter.Head, c deadletter.Content) string {
+	storedKey := c.Key
+	if storedKey == "" { // the replay itself has the new key
+		return ""
+	}
+	c.Key = ""
+	m, problem := decodeLetter(ctx, s, h, c)
+	if problem != "" || !m.KeyIsCustom || m.Key == storedKey {
+		return ""
+	}
+	return m.Key
+}
+
 // restore sets the fields that a letter has stored. The options of a source can have decided them, and can have changed since.
 func (m *Message) restore(r deadletter.Received) {
 	m.Kind = string(r.Kind)
@@ -155,6 +170,7 @@ func (c *onceConsumer[Answer, T]) replay(
 	defer cancel()
 	d := newHeldDelivery(c.consumer, &replayedLetter{message: m}, m)
 	d.isSpared = letter.IsSpared
+	d.newKey = findNewKey(ctx, s, letter.Head, content)
 	tried := c.tryTwice(limited, d)
 	why, reason := refusalOf(tried.err)
 	switch {

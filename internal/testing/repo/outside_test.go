@@ -63,8 +63,9 @@ func TestBackendsNeedNoInternalPackage(t *testing.T) {
 // privateOptimisations are all that the engine may ask a driver for by an internal type. No guarantee depends on them.
 // The finder of old snapshots only explains the built-in databases to operators, with remedies that fit no other.
 var privateOptimisations = []string{
-	"contended.Optimist", "contended.OptimisticDriver", "contended.Tx", "deferred.Comparer", "deferred.Trier",
-	"deferred.Tx", "deferred.Waiver", "inspect.OldSnapshotFinder", "txn.SnapshotReporter",
+	"contended.Optimist", "contended.OptimisticDriver", "contended.Tx", "deferred.Batcher", "deferred.Comparer",
+	"deferred.PredicateLocker", "deferred.Trier", "deferred.Tx", "deferred.Waiver", "inspect.OldSnapshotFinder",
+	"txn.SnapshotReporter",
 }
 
 func TestEngineAsksDriversForPublicTypes(t *testing.T) {
