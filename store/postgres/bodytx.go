@@ -128,8 +128,9 @@ func (b *bodyTx) flushed(ctx context.Context) pgx.Tx {
 		return b.ended
 	}
 	if s, ok := t.s.(*bufferedSession); ok && len(s.pending) > 0 {
+		started := time.Now()
 		if err := t.body.explain(s.run(ctx)); err != nil {
-			_ = t.abort(ctx, err, time.Now())
+			_ = t.abort(ctx, err, started)
 			if conn := b.Tx.Conn(); conn.PgConn().TxStatus() == 'I' {
 				// BEGIN has failed or the transaction has ended. Close the connection, or a user who holds it would
 				// write in autocommit mode.
