@@ -18,7 +18,8 @@ import (
 
 func countVisits(ctx context.Context, tx *sqlite.Tx, batch iter.Seq2[context.Context, ack.Message]) error {
 	total := 0
-	for _, m := range batch {
+	for ctx, m := range batch { // each message has its own context, for its data subject and its jobs
+		countersign.SetDataSubject(ctx, m.Headers.Get("customer"))
 		var visits int
 		if err := json.Unmarshal(m.Payload, &visits); err != nil {
 			return ack.Never(err) // only this message becomes a dead letter

@@ -22,8 +22,11 @@ import (
 //
 // batch yields the new messages in their order: the context and the index of each. That context is the one that Do
 // would pass. Use it to name the message's data subject, and to enqueue its jobs and send its outbox messages. What you
-// record with the outer ctx belongs to no message. A transaction has at most 1,000 messages with 4 MiB of bodies, so
-// handle can be called several times. It is not called if no message is new.
+// record with the outer ctx belongs to no message, and a handler fails if it passes that to
+// [countersign.SetDataSubject].
+//
+// A transaction has at most 1,000 messages with 4 MiB of bodies, so handle can be called several times. It is not
+// called if no message is new.
 //
 // A bad message fails alone. If handle returns an error or a refusal, or returns before the end of its loop, DoAll
 // rolls back. It then calls handle with fewer messages, until that one is alone and the result counts as in Do. So

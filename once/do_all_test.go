@@ -357,6 +357,22 @@ func (a *auditedDB) InTx(ctx context.Context, body func(context.Context, audited
 	return a.db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return body(ctx, auditedTx{tx, &a.seen}) })
 }
 
+func TestSubjectWithTheOuterContextFails(t *testing.T) {
+	db := &books{Store: memory.New()}
+	errs := once.DoAll(t.Context(), db, readings(3), func(ctx context.Context, _ *memory.Tx, batch batch) error {
+		for _, i := range batch {
+			countersign.SetDataSubject(ctx, "ada")
+			db.pending = append(db.pending, i)
+		}
+		return nil
+	})
+	for _, err := range errs {
+		assert.ErrorContains(t, err, "the one that the loop yields")
+		assert.False(t, once.AckSafe(err) || once.IsDeadLetter(err))
+	}
+	assert.Empty(t, db.booked)
+}
+
 func TestWrappedTransactionGetsSingleMessagesAndOneWarning(t *testing.T) {
 	var log bytes.Buffer
 	defer slog.SetDefault(slog.Default())

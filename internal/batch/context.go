@@ -38,7 +38,25 @@ func CallWithOne[M any](
 ) error {
 	shared := countersign.WithCause(own, countersign.CauseOf(ofCall))
 	shared = context.WithValue(shared, datasubject.Key, ofCall.Value(datasubject.Key)) //nolint:revive,staticcheck // see Key
-	return handle(shared, func(yield func(context.Context, M) bool) { yield(own, m) })
+	return callShared(shared, func(ctx context.Context) error {
+		return handle(ctx, func(yield func(context.Context, M) bool) { yield(own, m) })
+	})
+}
+
+var errSharedSubject = &countersign.MalformedError{
+	Field:  "context of SetDataSubject",
+	Reason: "belongs to no message of the batch: use the one that the loop yields, or WithDataSubject after the loop",
+}
+
+// callShared calls a handler with the context that belongs to no message. It fails if the handler names a data subject
+// with that context, because an erasure would then miss the records of that person.
+func callShared(ctx context.Context, handle func(context.Context) error) error {
+	shared := datasubject.ForHandler(ctx)
+	err := handle(shared)
+	if err == nil && datasubject.Of(shared) != datasubject.Of(ctx) {
+		return errSharedSubject
+	}
+	return err
 }
 
 // An operation is a message's operation for telemetry. The zero value has not begun.

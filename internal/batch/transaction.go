@@ -101,7 +101,7 @@ func (t *transaction) run(ofCall, ctx context.Context, tx any) error {
 		}
 	}
 	t.loops = loops
-	if err := t.call.Handle(ctx, tx, loops.all); err != nil {
+	if err := callShared(ctx, func(ctx context.Context) error { return t.call.Handle(ctx, tx, loops.all) }); err != nil {
 		return &handlerError{err}
 	}
 	if !loops.areComplete() { // a commit would acknowledge messages that nobody has handled
