@@ -171,8 +171,7 @@ func TestReplayFindsTheAnswerUnderANewKey(t *testing.T) {
 			time.Sleep(2 * time.Hour) // a provisional letter can't be marked earlier
 			s.mark(m.Key)
 			assert.Empty(s, s.takeRuns())
-			time.Sleep(time.Hour)
-			assert.Zero(s, rowsOfFailures(s.T, s.db))
+			s.assertNoProblem()
 		})
 	}
 }

@@ -54,7 +54,7 @@ func (m *meter) InTx(ctx context.Context, body func(context.Context, *memory.Tx)
 }
 
 // consume runs a consumer until the broker has no more messages. see is called for each message, and can be nil.
-func (m *meter) consume(t *testing.T, b *broker, o ack.Options, see func(context.Context, ack.Message) error) {
+func (m *meter) consume(t *testing.T, b ack.Source, o ack.Options, see func(context.Context, ack.Message) error) {
 	o.Logger = slog.New(slog.DiscardHandler)
 	err := ack.OnceAll(t.Context(), b, m, "meter", func(_ context.Context, _ *memory.Tx, batch iter.Seq2[context.Context, ack.Message]) error {
 		for ctx, msg := range batch {
@@ -106,6 +106,40 @@ func TestBatchHasOneMessageOfAnOrderKey(t *testing.T) {
 			db.consume(t, newBroker(messages...), ack.Options{}, nil)
 			assert.Equal(t, keys, db.counted())
 			assert.Len(t, db.committed, len(keys))
+		})
+	}
+}
+
+func TestBatchesShrinkForASlowHandler(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := &meter{Store: memory.New()}
+		messages, keys := readings(200)
+		o := ack.Options{Concurrency: 40, MaxExtension: 3 * time.Second}
+		db.consume(t, newBroker(messages...), o, func(ctx context.Context, _ ack.Message) error {
+			time.Sleep(100 * time.Millisecond)
+			return ctx.Err()
+		})
+		assert.Equal(t, keys, db.counted())
+		assert.Less(t, len(db.committed), 100, "most messages were handled alone")
+	})
+}
+
+// A limitedBroker allows five deliveries.
+type limitedBroker struct{ *broker }
+
+func (limitedBroker) DeliveryLimit() int { return 5 }
+
+func TestLastDeliveriesJoinNoBatch(t *testing.T) {
+	for count, isAlone := range map[int]bool{3: false, 4: true} {
+		synctest.Test(t, func(t *testing.T) {
+			db := &meter{Store: memory.New()}
+			messages, keys := readings(10)
+			for i := range messages {
+				messages[i].ReceiveCount = count
+			}
+			db.consume(t, limitedBroker{newBroker(messages...)}, ack.Options{}, nil)
+			assert.Equal(t, keys, db.counted())
+			assert.Equal(t, isAlone, len(db.committed) == len(keys), count)
 		})
 	}
 }

@@ -46,6 +46,7 @@
 //   - holder, remedy: Who holds an old snapshot, and what to do about it.
 //   - reason, refusal, delay: Why a message is refused or will be delivered again, and after how long. reason also says
 //     why a job is postponed. In a warning about a machine, reason names the type or the field.
+//   - took: How long a batch, or a handler that has succeeded too late, has run.
 //   - step: The name of a flow's step, or what could not be recorded about a message.
 //   - attempt_id, reviewer: For an effect in doubt, the id that the other system received, and who must decide.
 //   - answers, inbox, effects, jobs, job_ids, evidence: How many old records retention has deleted. In a gate's log,
