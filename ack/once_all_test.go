@@ -210,7 +210,7 @@ func TestOnceAndOnceAllKnowEachOthersMessages(t *testing.T) {
 			}
 			answered, err := db.ReadAnswer(t.Context(), "meter", "undated")
 			require.NoError(t, err)
-			return append(all, fmt.Sprint(answered.KeepsID, answered.KindSum, answered.PublishedAt.Equal(answered.At), answered.Answer))
+			return append(all, fmt.Sprint(answered.KeepsID, answered.KindSum, answered.PublishedAt.Equal(answered.At), string(answered.Answer)))
 		}
 		want := outcomes(false, false, false)
 		assert.Equal(t, "1 map[meters/7:[ack] undated:[reject]]", want[1])

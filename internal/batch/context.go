@@ -37,7 +37,7 @@ func CallWithOne[M any](
 	ofCall, own context.Context, m M, handle func(context.Context, iter.Seq2[context.Context, M]) error,
 ) error {
 	shared := countersign.WithCause(own, countersign.CauseOf(ofCall))
-	shared = context.WithValue(shared, datasubject.Key, ofCall.Value(datasubject.Key)) //nolint:revive,staticcheck // see Key
+	shared = context.WithValue(shared, datasubject.Key, ofCall.Value(datasubject.Key)) //nolint:staticcheck // see Key
 	return callShared(shared, func(ctx context.Context) error {
 		return handle(ctx, func(yield func(context.Context, M) bool) { yield(own, m) })
 	})

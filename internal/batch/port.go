@@ -37,8 +37,8 @@ type Identity struct {
 	// OtherIDs are further ids under which the message may have been answered. If one has an answer, the message is
 	// [Undecided].
 	OtherIDs []string
-	// IsPosition says that another message can have had the same id and body. So a duplicate must also have the same time
-	// of publication.
+	// IsPosition says that another message can have had the same id and body. So a duplicate must also have the same
+	// time of publication.
 	IsPosition bool
 }
 

@@ -14,8 +14,8 @@ import "time"
 type sizer struct {
 	size     int // of the next batch
 	suspects int // how many of the first messages may be the bad one
-	// isSlow says that the suspects are handled one by one, because their failure has taken long. It has probably waited
-	// for a locked row, and each half with that row would wait again.
+	// isSlow says that the suspects are handled one by one, because their failure has taken long. It has probably
+	// waited for a locked row, and each half with that row would wait again.
 	isSlow bool
 }
 

@@ -76,7 +76,7 @@ func TestValueThatIsNotJSONGetsTheAdviceForItsMistake(t *testing.T) {
 		`"gold",`:          "remove the comma",
 		"7,\n":             "remove the comma",
 		`{"plan":"gold",}`: "extra comma",
-		` [1,]`:            "extra comma",
+		`[1,]`:             "extra comma",
 	} {
 		s.input = value
 		assert.Contains(t, s.run(2, "signal -name plan -value - -reason phoned"+subject), advice, value)

@@ -11,7 +11,8 @@ import (
 )
 
 // An update can begin an attempt of the flow's call, or store its result. Package calls decides what that changes, as
-// it does for the ledger. This file reads and writes the call's record. Like the ledger, a batch locks it after the job.
+// it does for the ledger. This file reads and writes the call's record. Like the ledger, a batch locks it after the
+// job.
 
 var lockCall = table.With(callByKey, table.Locked)
 

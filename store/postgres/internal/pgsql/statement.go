@@ -436,7 +436,8 @@ func arrayOf[V any](r driver.Rows, column int, appendValue func([]byte, V) []byt
 	}
 	buffer := literalBuffers.Get().(*[]byte)
 	defer literalBuffers.Put(buffer)
-	b := append((*buffer)[:0], '{')
+	b := (*buffer)[:0]
+	b = append(b, '{')
 	for i := range n {
 		v, ok := r.Row(i)[column].(V)
 		if !ok {

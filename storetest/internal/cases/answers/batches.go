@@ -21,8 +21,8 @@ import (
 	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// A till is the database of one caller, and lists the messages whose handlers it has committed. Unlike [session.OnceDB],
-// it passes on the backend's own transactions, which a batch needs.
+// A till is the database of one caller, and lists the messages whose handlers it has committed. Unlike
+// [session.OnceDB], it passes on the backend's own transactions, which a batch needs.
 type till struct {
 	db            store.Transactor
 	pending, sold []string
