@@ -5,8 +5,8 @@ go 1.26.0
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.1
 	github.com/ThreeDotsLabs/watermill-sql/v4 v4.1.2
-	github.com/countersign/countersign v0.0.0-20270110071606-248932ef6b73
-	github.com/countersign/countersign/remote v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign v0.0.0-20270110095216-2118395dd44e
+	github.com/countersign/countersign/remote v0.0.0-20270110095216-2118395dd44e
 	github.com/dbos-inc/dbos-transact-golang v1.9.0
 	github.com/hallgren/eventsourcing v0.9.1
 	github.com/hallgren/eventsourcing/core v0.5.2
@@ -47,8 +47,8 @@ require (
 
 require (
 	github.com/cenkalti/backoff/v5 v5.0.3 // indirect
-	github.com/countersign/countersign/integrations/gorm v0.0.0-20270110071606-248932ef6b73
-	github.com/countersign/countersign/observe/otel v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign/integrations/gorm v0.0.0-20270110095216-2118395dd44e
+	github.com/countersign/countersign/observe/otel v0.0.0-20270110095216-2118395dd44e
 	github.com/dustin/go-humanize v1.1.0 // indirect
 	github.com/google/uuid v1.6.0 // indirect
 	github.com/jackc/pgerrcode v0.0.0-20250907135507-afb5586c32a6 // indirect

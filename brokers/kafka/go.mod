@@ -3,7 +3,7 @@ module github.com/countersign/countersign/brokers/kafka
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign v0.0.0-20270110095216-2118395dd44e
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.3
 	github.com/twmb/franz-go/pkg/kadm v1.20.0

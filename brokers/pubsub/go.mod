@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	cloud.google.com/go/pubsub/v2 v2.9.0
-	github.com/countersign/countersign v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign v0.0.0-20270110095216-2118395dd44e
 	github.com/googleapis/gax-go/v2 v2.27.0
 	github.com/stretchr/testify v1.12.1
 	google.golang.org/api v0.304.0

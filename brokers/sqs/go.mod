@@ -6,7 +6,7 @@ require (
 	github.com/aws/aws-sdk-go-v2 v1.48.0
 	github.com/aws/aws-sdk-go-v2/service/sqs v1.53.0
 	github.com/aws/smithy-go v1.28.9
-	github.com/countersign/countersign v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign v0.0.0-20270110095216-2118395dd44e
 	github.com/stretchr/testify v1.12.1
 )
 

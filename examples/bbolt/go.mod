@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign v0.0.0-20270110095216-2118395dd44e
 	go.etcd.io/bbolt v1.4.3
 )
 

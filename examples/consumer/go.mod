@@ -3,8 +3,8 @@ module github.com/countersign/countersign/examples/consumer
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270110071606-248932ef6b73
-	github.com/countersign/countersign/brokers/natsjetstream v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign v0.0.0-20270110095216-2118395dd44e
+	github.com/countersign/countersign/brokers/natsjetstream v0.0.0-20270110095216-2118395dd44e
 	github.com/nats-io/nats-server/v2 v2.15.3
 	github.com/nats-io/nats.go v1.56.0
 	github.com/stretchr/testify v1.12.1

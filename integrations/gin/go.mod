@@ -3,8 +3,8 @@ module github.com/countersign/countersign/integrations/gin
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270110071606-248932ef6b73
-	github.com/countersign/countersign/integrations/gorm v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign v0.0.0-20270110095216-2118395dd44e
+	github.com/countersign/countersign/integrations/gorm v0.0.0-20270110095216-2118395dd44e
 	github.com/gin-gonic/gin v1.12.0
 	github.com/glebarez/sqlite v1.11.0
 	github.com/stretchr/testify v1.12.1

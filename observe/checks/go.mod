@@ -4,8 +4,8 @@ go 1.26.7
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.1
-	github.com/countersign/countersign v0.0.0-20270110071606-248932ef6b73
-	github.com/countersign/countersign/observe/otel v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign v0.0.0-20270110095216-2118395dd44e
+	github.com/countersign/countersign/observe/otel v0.0.0-20270110095216-2118395dd44e
 	github.com/nats-io/nats-server/v2 v2.15.3
 	github.com/nats-io/nats.go v1.56.0
 	github.com/prometheus/client_golang v1.25.0
@@ -42,8 +42,8 @@ require (
 require (
 	github.com/beorn7/perks v1.0.1 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
-	github.com/countersign/countersign/brokers/natsjetstream v0.0.0-20270110071606-248932ef6b73
-	github.com/countersign/countersign/brokers/watermill v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign/brokers/natsjetstream v0.0.0-20270110095216-2118395dd44e
+	github.com/countersign/countersign/brokers/watermill v0.0.0-20270110095216-2118395dd44e
 	github.com/dennwc/varint v1.0.0 // indirect
 	github.com/go-logr/logr v1.4.4 // indirect
 	github.com/go-logr/stdr v1.2.2 // indirect

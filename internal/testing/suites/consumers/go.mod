@@ -7,10 +7,10 @@ require (
 	github.com/cloudevents/sdk-go/protocol/kafka_sarama/v2 v2.16.2
 	github.com/cloudevents/sdk-go/protocol/nats_jetstream/v2 v2.16.2
 	github.com/cloudevents/sdk-go/v2 v2.16.2
-	github.com/countersign/countersign v0.0.0-20270110071606-248932ef6b73
-	github.com/countersign/countersign/brokers/kafka v0.0.0-20270110071606-248932ef6b73
-	github.com/countersign/countersign/brokers/natsjetstream v0.0.0-20270110071606-248932ef6b73
-	github.com/countersign/countersign/brokers/rabbitmq v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign v0.0.0-20270110095216-2118395dd44e
+	github.com/countersign/countersign/brokers/kafka v0.0.0-20270110095216-2118395dd44e
+	github.com/countersign/countersign/brokers/natsjetstream v0.0.0-20270110095216-2118395dd44e
+	github.com/countersign/countersign/brokers/rabbitmq v0.0.0-20270110095216-2118395dd44e
 	github.com/nats-io/nats-server/v2 v2.15.3
 	github.com/nats-io/nats.go v1.56.0
 	github.com/rabbitmq/amqp091-go v1.17.0

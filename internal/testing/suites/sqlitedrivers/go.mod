@@ -3,7 +3,7 @@ module github.com/countersign/countersign/internal/testing/suites/sqlitedrivers
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign v0.0.0-20270110095216-2118395dd44e
 	github.com/glebarez/sqlite v1.11.0
 	github.com/mattn/go-sqlite3 v1.14.55
 	github.com/ncruces/go-sqlite3 v0.38.1

@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/aws/aws-lambda-go v1.55.1
-	github.com/countersign/countersign v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign v0.0.0-20270110095216-2118395dd44e
 	github.com/stretchr/testify v1.12.1
 	google.golang.org/protobuf v1.36.12
 )
@@ -76,7 +76,7 @@ require (
 	connectrpc.com/connect v1.21.1
 	entgo.io/ent v0.14.6
 	github.com/XSAM/otelsql v0.44.0
-	github.com/countersign/countersign/integrations/gin v0.0.0-20270110071606-248932ef6b73
+	github.com/countersign/countersign/integrations/gin v0.0.0-20270110095216-2118395dd44e
 	github.com/gin-contrib/gzip v1.2.6
 	github.com/gin-gonic/gin v1.12.0
 	github.com/gofiber/fiber/v3 v3.1.0
