@@ -384,7 +384,7 @@ func TestLastNumberOfASequence(t *testing.T) {
 	require.ErrorAs(t, err, &overflow)
 	res, err := s.AppendEvents(t.Context(), noted(orders, "one", "two"))
 	require.NoError(t, err)
-	assert.EqualValues(t, countersign.MaxInteger, res.Last)
+	assert.EqualValues(t, uint64(countersign.MaxInteger), res.Last)
 	_, err = s.AppendEvents(t.Context(), noted(orders, "three"))
 	require.ErrorAs(t, err, &overflow)
 	assert.Equal(t, uint64(countersign.MaxInteger)+1, overflow.Next)

@@ -221,7 +221,7 @@ func BenchmarkAppendWithReceipt(b *testing.B) {
 	}
 }
 
-func benchOccurrence(i int) string { return fmt.Sprintf("%08x", uint32(i*2654435761)) }
+func benchOccurrence(i int) string { return fmt.Sprintf("%08x", uint32(i)*2654435761) }
 
 func benchAppend(i int) receipt.AppendWithReceipt {
 	return receipt.AppendWithReceipt{

@@ -83,11 +83,11 @@ func sendOwnerKeys(s *session.Session, mode durable.Mode) {
 	}
 	steps := []func(i int) any{
 		func(i int) any { return commit(i, "m1", i) },
-		func(i int) any { return durable.AdvanceFence{Owner: owners[i], Fence: uint64(1<<40 + i)} },
+		func(i int) any { return durable.AdvanceFence{Owner: owners[i], Fence: 1<<40 + uint64(i)} },
 		func(i int) any { return commit(i, "m2", 100+i) },
 		func(i int) any {
 			r := sample.Applied(fmt.Sprint("later ", i), "pending of m1")
-			return durable.RecordReceipt{Owner: owners[i], Fence: uint64(1<<40 + i), Receipt: r}
+			return durable.RecordReceipt{Owner: owners[i], Fence: 1<<40 + uint64(i), Receipt: r}
 		},
 		func(i int) any {
 			republished := commit(i, "m1", i)
