@@ -113,14 +113,19 @@ func TestBatchHasOneMessageOfAnOrderKey(t *testing.T) {
 func TestBatchesShrinkForASlowHandler(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := &meter{Store: memory.New()}
-		messages, keys := readings(200)
-		o := ack.Options{Concurrency: 40, MaxExtension: 3 * time.Second}
-		db.consume(t, newBroker(messages...), o, func(ctx context.Context, _ ack.Message) error {
-			time.Sleep(100 * time.Millisecond)
+		messages, keys := readings(600)
+		var timeouts atomic.Int32
+		db.consume(t, newBroker(messages...), ack.Options{Concurrency: 100}, func(ctx context.Context, _ ack.Message) error {
+			if pending := ctx.Value(pendingKey{}).(*[]string); len(*pending) == 0 {
+				return nil // else the messages that are handled alone would keep the write lock from the batches
+			}
+			if time.Sleep(time.Second); ctx.Err() != nil {
+				timeouts.Add(1)
+			}
 			return ctx.Err()
 		})
 		assert.Equal(t, keys, db.counted())
-		assert.Less(t, len(db.committed), 100, "most messages were handled alone")
+		assert.LessOrEqual(t, timeouts.Load(), int32(2), "each of the two lanes needs one to learn its size")
 	})
 }
 
